@@ -270,6 +270,23 @@ def test_long_identities_count_as_the_memory_of_their_connections(memory_limit, 
     assert (bystander.get("/small")[0], states) == (b"value", [])
 
 
+@RESOURCES
+def test_a_long_identity_is_accepted_while_others_fill_the_memory(memory_limit, make_server, kazoo):
+    server = make_server(settings(has_tls=True), prefix=memory_limit(128)).start()
+    client, states = kazoo(server)
+
+    watchers = []
+    status = Path(f"/proc/{server.pid}/status")
+    while int(status.read_text().split("RssAnon:")[1].split()[0]) < 106 << 10:
+        watchers.append(open_session(server))
+        watch_megabyte(watchers[-1], 0)
+    # Every shard has measured the memory by then.
+    time.sleep(0.3)
+
+    client.add_auth_async("digest", "u" * 6000 + ":password").get(timeout=30)
+    assert (client.create("/small"), states) == ("/small", [])
+
+
 def write_and_begin_another(connection):
     request = framed(wire.SET_DATA, wire.set_data_record("/large", VALUE[:200_000]))
     connection.send_raw(request + request[:10])

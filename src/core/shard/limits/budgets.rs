@@ -23,7 +23,7 @@ pub struct SharedBudgets {
     unparsed: SharedUsage,
     queued: SharedUsage,
     watches: SharedUsage,
-    sessions: Mutex<SessionAddresses>,
+    sessions: Mutex<SessionUsage>,
     memory: MemoryGate,
     pool: Mutex<MemoryPool>,
 }
@@ -49,7 +49,7 @@ impl SharedBudgets {
         self.pool.lock().expect("lock poisoned").reclaimable_bytes()
     }
 
-    pub(crate) fn sessions(&self) -> MutexGuard<'_, SessionAddresses> {
+    pub(crate) fn sessions(&self) -> MutexGuard<'_, SessionUsage> {
         self.sessions.lock().expect("lock poisoned")
     }
 }
@@ -229,16 +229,18 @@ impl ShardBudgets {
     }
 }
 
-/// The number of sessions per client address. A session counts once, for the address that attached
-/// to it last.
+/// The sessions of this server's clients: their number per address, and the memory of their large
+/// identities. A session counts once, for the address that attached to it last.
 #[derive(Default)]
-pub(crate) struct SessionAddresses {
+pub(crate) struct SessionUsage {
     addresses: IdMap<i64, IpAddr>,
     /// Entries of `addresses`, plus sessions that are being created. None is 0.
     counts: BTreeMap<IpAddr, usize>,
+    identity_bytes: IdMap<i64, u64>,
+    total_identity_bytes: u64,
 }
 
-impl SessionAddresses {
+impl SessionUsage {
     pub(crate) fn count(&self, address: IpAddr) -> usize {
         self.counts.get(&address).copied().unwrap_or(0)
     }
@@ -269,6 +271,25 @@ impl SessionAddresses {
         if let Some(address) = self.addresses.remove(&session) {
             self.decrement(address);
         }
+        self.total_identity_bytes -= self.identity_bytes.remove(&session).unwrap_or(0);
+    }
+
+    /// Counts the largest identities that a session has had. The sequencer may still hold those of
+    /// an earlier connection.
+    pub(crate) fn count_identities(&mut self, session: i64, bytes: u64) {
+        // Nothing would remove the entry of a session that is not attached.
+        if !self.addresses.contains_key(&session) {
+            return;
+        }
+
+        let counted = self.identity_bytes.entry(session).or_default();
+        let growth = bytes.saturating_sub(*counted);
+        *counted += growth;
+        self.total_identity_bytes += growth;
+    }
+
+    pub(crate) fn identity_bytes(&self) -> u64 {
+        self.total_identity_bytes
     }
 
     /// Returns the number of sessions that are being created.
@@ -282,6 +303,19 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn identities_count_until_their_session_ends() {
+        let mut sessions = SessionUsage::default();
+        sessions.insert(1, [127, 0, 0, 1].into());
+        for (session, bytes) in [(1, 100), (1, 500), (1, 200), (2, 900)] {
+            sessions.count_identities(session, bytes);
+        }
+        assert_eq!(sessions.identity_bytes(), 500);
+
+        sessions.remove(1);
+        assert_eq!(sessions.identity_bytes(), 0);
+    }
 
     #[test]
     fn a_shard_may_use_what_the_others_leave() {

@@ -248,8 +248,9 @@ impl ShardContext {
         conn.abort();
     }
 
-    /// Delays an addauth that leads to large identities while memory is short. Closing its
-    /// connection later would not be enough: the sequencer keeps a copy until the session ends.
+    /// Delays an addauth that leads to large identities while memory is short and such identities
+    /// fill the reserve. Closing its connection later would not be enough: the sequencer keeps a
+    /// second copy until the session ends.
     pub(crate) fn check_memory_for_identities(
         &self,
         conn: &ClientConn,
@@ -258,7 +259,10 @@ impl ShardContext {
         const RETRY_MS: u64 = 100;
 
         let is_large = conn.ids.encoded().len() + credential_bytes > SPARE_BYTES_MAX;
-        if is_large && self.budgets.grant().reserve_bytes.is_some() {
+        if is_large
+            && let Some(reserve_bytes) = self.budgets.grant().reserve_bytes
+            && 2 * self.sessions.identity_bytes() >= reserve_bytes
+        {
             return Err(WaitReason::Until(self.now_ms + RETRY_MS));
         }
         Ok(())

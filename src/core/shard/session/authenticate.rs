@@ -226,6 +226,7 @@ impl ShardContext {
         }
         conn.set_identities(ids);
         conn.ids_told = None;
+        self.sessions.count_identities(conn);
         Ok(())
     }
 

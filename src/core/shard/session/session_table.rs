@@ -59,6 +59,20 @@ impl SessionTable {
         self.shared.sessions().count(conn.peer.ip().to_canonical())
     }
 
+    /// Counts the connection's identities until its session ends, if they are large.
+    pub(crate) fn count_identities(&self, conn: &ClientConn) {
+        if conn.identity_bytes > 0 {
+            self.shared
+                .sessions()
+                .count_identities(conn.session, conn.identity_bytes as u64);
+        }
+    }
+
+    /// Returns the memory of one copy of the large identities, on all shards.
+    pub(crate) fn identity_bytes(&self) -> u64 {
+        self.shared.sessions().identity_bytes()
+    }
+
     /// Counts the session that the connection has requested, until [`SessionTable::end_create`].
     /// Returns false instead if its address has `address_max` sessions, unless that is 0.
     pub(crate) fn begin_create(&mut self, conn: &ClientConn, address_max: usize) -> bool {
