@@ -133,15 +133,10 @@ impl ShardContext {
     /// Returns whether there is time to serve a local request now, and memory for its response.
     pub(super) fn may_serve(&mut self, conn: &mut ClientConn, frame: &[u8]) -> bool {
         let own_bytes = conn.queued() + conn.held_reply_bytes();
-        // Responses that this client cannot read yet would delay the first response of the others,
-        // which may time out meanwhile.
-        if own_bytes as u64 > SMALL_SHARE && self.scheduler.has_had_turn(conn) {
-            return false;
-        }
-
         let has_memory = self.has_memory_for_response(own_bytes);
         let may_take_memory = has_memory && !self.would_overtake(conn);
-        if !self.scheduler.is_round_spent() && may_take_memory {
+        let has_had_turn = self.scheduler.has_had_turn(conn);
+        if !self.scheduler.is_round_spent() && may_take_memory && !has_had_turn {
             return true;
         }
         if !self.scheduler.may_decode(frame) {
@@ -152,8 +147,13 @@ impl ShardContext {
         if !self.scheduler.has_time(conn, cost) {
             return false;
         }
-        if may_take_memory || own_bytes as u64 + cost <= SMALL_SHARE {
+        if own_bytes as u64 + cost <= SMALL_SHARE {
             return true;
+        }
+        if may_take_memory {
+            // Responses that this client cannot read yet would delay the first response of the
+            // others, which may time out meanwhile.
+            return !has_had_turn;
         }
 
         // A client with responses to read is not waiting for the server.

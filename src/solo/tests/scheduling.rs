@@ -130,6 +130,29 @@ fn waiting_clients_get_one_long_response_per_turn() {
 }
 
 #[test]
+fn after_a_long_send_only_small_responses_overtake_waiting_clients() {
+    let mut server = SoloServer::new();
+    let first = server.session(0);
+    let waiting = server.session(0);
+    create_large(&mut server, first, "/large", 500_000);
+
+    server.shards[0].begin_iteration(1000);
+    send_all(&mut server, first, &vec![get("/large", false); 4]);
+    send_all(&mut server, waiting, &[get("/large", false)]);
+    let output = server.shards[0].take_output(first.conn);
+
+    server.shards[0].begin_iteration(2000);
+    server.shards[0].sent(first.conn, output);
+    send_all(
+        &mut server,
+        first,
+        &[get("/none", false), get("/large", false)],
+    );
+    let bytes = server.shards[0].take_output(first.conn).len();
+    assert!((1..100).contains(&bytes), "{bytes} bytes");
+}
+
+#[test]
 fn a_client_over_its_budget_waits_for_the_next_iteration() {
     let mut server = SoloServer::new();
     let one = server.session(0);

@@ -231,6 +231,8 @@ pub struct ClientConn {
     pub(crate) admitted_us: u64,
     /// When the last send completed.
     pub(crate) sent_ms: u64,
+    /// The scheduling round in which the last long send completed.
+    pub(crate) long_send_round: Option<u64>,
     /// When the request that waits for memory becomes overdue.
     pub(crate) overdue_ms: Option<u64>,
     held: VecDeque<u8>,
@@ -292,6 +294,7 @@ impl ClientConn {
             long_frame_since_ms: None,
             admitted_us: 0,
             sent_ms: 0,
+            long_send_round: None,
             overdue_ms: None,
             held: VecDeque::new(),
             held_reply_bytes: 0,

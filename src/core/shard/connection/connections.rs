@@ -113,6 +113,7 @@ impl Shard {
         self.cx.actions.recycle_output(buffer);
         self.with_conn(id, |shard, conn| {
             shard.readers.on_sent(conn);
+            shard.cx.scheduler.on_sent(conn);
             conn.in_flight = 0;
             conn.sent_ms = shard.cx.now_ms;
             shard.run(conn);

@@ -141,7 +141,16 @@ impl Scheduler {
 
     /// Returns whether the connection has had its turn in this round, and others wait for theirs.
     pub(crate) fn has_had_turn(&self, conn: &ClientConn) -> bool {
-        self.has_waiting() && self.round_work_of(conn) >= YIELD_WORK
+        self.has_waiting()
+            && (self.round_work_of(conn) >= YIELD_WORK || conn.long_send_round == Some(self.round))
+    }
+
+    /// Counts the end of a long send as the connection's turn. Its next pipelined request would
+    /// otherwise overtake the waiting ones, as if it had just arrived.
+    pub(crate) fn on_sent(&self, conn: &mut ClientConn) {
+        if conn.in_flight as u64 > SMALL_SHARE {
+            conn.long_send_round = Some(self.round);
+        }
     }
 
     /// Returns whether this round has time to decode a request and compute its cost.
