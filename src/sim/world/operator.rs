@@ -191,8 +191,9 @@ impl World {
         let id = (server, *boot, *shard, submit.conn.0, submit.sequence);
         let crashes = match self.poison {
             Poison::Sent { request, crashes } if request == id => crashes + 1,
-            Poison::Armed => 1,
-            Poison::None | Poison::Sent { .. } => return,
+            // If no request was forwarded in time, the crash would fall into the fault-free phase.
+            Poison::Armed if !self.faults_over => 1,
+            Poison::None | Poison::Armed | Poison::Sent { .. } => return,
         };
         assert!(
             crashes <= 2 || self.faults_over,
