@@ -1,6 +1,7 @@
 //! Short simulator runs for `cargo test`.
 
 use super::*;
+use crate::plan::WorkloadFocus;
 use crate::regressions::SavedPlan;
 use std::path::Path;
 
@@ -189,6 +190,31 @@ fn clients_of_a_deposed_leader_keep_their_connections() {
         !hits.contains_key("requests in flight abandoned"),
         "{hits:?}"
     );
+}
+
+/// Each hang is shorter than the lease, but both together are longer.
+#[test]
+fn a_new_leader_that_hangs_has_a_fresh_lease() {
+    let hang_leader = |for_ms| Fault::Pause { server: 0, for_ms };
+    falconer_wire::marks::take_hits();
+
+    for seed in 0..10 {
+        let report = run_plan(RunPlan {
+            leases: true,
+            // These clients request no leadership transfer.
+            focus: WorkloadFocus::Recipes,
+            duration_ms: 6500,
+            faults: vec![(1000, hang_leader(450)), (1600, hang_leader(4500))],
+            ..RunPlan::plain(seed)
+        });
+
+        let hits = falconer_wire::marks::take_hits();
+        assert!(report.epochs >= 3, "seed {seed}: {} epochs", report.epochs);
+        assert!(
+            !hits.contains_key("clients disconnected because the lease expired"),
+            "seed {seed}: {hits:?}"
+        );
+    }
 }
 
 /// D21: the followers' disks commit batches that the leader's disk is late with.

@@ -15,7 +15,7 @@ use falconer_wire::{mutant, version};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The longest interval between two requests. A follower also sends one with each activity report.
+/// The longest interval between two requests. Normally a server makes one per heartbeat.
 const REQUEST_EVERY_MS: u64 = 500;
 
 /// A request for a lease. A grant repeats it.
@@ -62,7 +62,7 @@ impl LeaseRequest {
 pub(crate) struct LeaseRenewal {
     shared: Arc<ServerLease>,
     requested_from_ms: u64,
-    next_request_ms: u64,
+    last_request_ms: u64,
 }
 
 /// The requests that wait for a quorum to acknowledge a heartbeat, oldest first.
@@ -109,7 +109,7 @@ impl Sequencer {
             self.cx.config.tick_ms,
             now_ms,
         );
-        if report.is_none() && now_ms < self.lease.next_request_ms {
+        if report.is_none() && now_ms < self.lease.last_request_ms + REQUEST_EVERY_MS {
             return;
         }
 
@@ -132,7 +132,7 @@ impl Sequencer {
 
     fn next_lease_request(&mut self, now_ms: u64) -> LeaseRequest {
         let lease = &mut self.lease;
-        lease.next_request_ms = now_ms + REQUEST_EVERY_MS;
+        lease.last_request_ms = now_ms;
 
         // While the lease advances, the leader waits for this server's reports. A server with a hung
         // log or shard may never send another, and would keep the locks of dead clients forever.
@@ -194,7 +194,10 @@ impl Sequencer {
     /// On a leader, requests its own lease, and grants the requests that a quorum has confirmed.
     pub(crate) fn grant_leases(&mut self, now_ms: u64) {
         let me = self.cx.server();
-        if self.leader.is_some() && now_ms >= self.lease.next_request_ms {
+
+        // The election has used up part of a new leader's lease, so it must not wait long to renew.
+        let every_ms = self.cx.config.zab.heartbeat_ms.min(REQUEST_EVERY_MS);
+        if self.leader.is_some() && now_ms >= self.lease.last_request_ms + every_ms {
             let request = self.next_lease_request(now_ms);
             self.on_lease_request(me, request, now_ms);
         }
