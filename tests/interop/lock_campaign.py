@@ -24,7 +24,7 @@ import servers
 import wire
 from kazoo.exceptions import KazooException
 from lock_holders import KazooLock
-from outages import FaultyEnsemble
+from outages import FaultyEnsemble, ThreadExited
 from sessions import end, kazoo_client
 
 # After these faults the victim's locks must pass to the waiting clients.
@@ -109,6 +109,23 @@ def contend(ensemble, fault, kinds, timeout_s, is_busy, duration_s):
         return Outcome(overlaps, kept, has_lost_session, round(writer.pause_s, 3))
 
 
+def run_round(ensemble, number, kinds, timeout_s, is_busy):
+    """Returns the name of the fault or stopped thread, and the outcome."""
+    names = FAULTS if servers.ORACLE else 4 * (FAULTS + EVENT_LOOPS) + ensemble.thread_names()
+    name = names[number % len(names)]
+    fault = getattr(ensemble, name)() if name in FAULTS else ensemble.stopped_thread(name)
+
+    # A hung disk goes unnoticed until a write, and ZooKeeper needs syncLimit to replace a leader.
+    margin_s = 20 if name in [*OUTAGES, "hung_disk"] else 3
+    duration_s = max(timeout_s, lock_holders.EXAMPLE_TIMEOUT_S) + lease_s(timeout_s) + margin_s
+    try:
+        return name, contend(ensemble, fault, kinds, timeout_s, is_busy, duration_s)
+    except ThreadExited:
+        # No fault was injected, so the round takes the next one.
+        assert name not in EVENT_LOOPS
+        return run_round(ensemble, number + 1, kinds, timeout_s, is_busy)
+
+
 def run_ensemble(seed, numbers):
     """Returns the fault, whether the ensemble was busy, and the outcome of each round."""
     logging.disable()
@@ -121,14 +138,7 @@ def run_ensemble(seed, numbers):
             victim_leads, is_busy, timeout_s = rng.random() < 0.4, rng.random() < 0.5, rng.choice(TIMEOUTS_S)
             ensemble.settle(victim_leads)
 
-            names = FAULTS if servers.ORACLE else 4 * (FAULTS + EVENT_LOOPS) + ensemble.thread_names()
-            name = names[number % len(names)]
-            fault = getattr(ensemble, name)() if name in FAULTS else ensemble.stopped_thread(name)
-
-            # A hung disk goes unnoticed until a write, and ZooKeeper needs syncLimit to replace a leader.
-            margin_s = 20 if name in [*OUTAGES, "hung_disk"] else 3
-            duration_s = max(timeout_s, lock_holders.EXAMPLE_TIMEOUT_S) + lease_s(timeout_s) + margin_s
-            outcome = contend(ensemble, fault, kinds, timeout_s, is_busy, duration_s)
+            name, outcome = run_round(ensemble, number, kinds, timeout_s, is_busy)
             print(f"{number} {name} {victim_leads=} {is_busy=} {timeout_s=} {outcome}", flush=True)
             rounds.append((name if name in FAULTS else "stopped_thread", is_busy, outcome))
     return rounds

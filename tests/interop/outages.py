@@ -73,6 +73,10 @@ class GatedProxy(Proxy):
             sink.shutdown(socket.SHUT_RDWR)
 
 
+class ThreadExited(Exception):
+    """The thread to stop no longer exists. Some run only during startup."""
+
+
 class FaultyEnsemble(servers.Ensemble):
     """Server 3 is the victim. `has_volumes` gives it file systems that can hang, which needs root."""
 
@@ -197,8 +201,13 @@ class FaultyEnsemble(servers.Ensemble):
 
     @contextlib.contextmanager
     def stopped_thread(self, name):
-        thread = int(self.victim.threads("stat")[name][0])
-        ptrace(PTRACE_SEIZE, thread)
+        try:
+            thread = int(self.victim.threads("stat")[name][0])
+            ptrace(PTRACE_SEIZE, thread)
+        except (KeyError, ProcessLookupError):
+            assert self.victim.alive(), self.victim.log()
+            raise ThreadExited(name) from None
+
         ptrace(PTRACE_INTERRUPT, thread)
         os.waitpid(thread, WAIT_ALL)
         try:
