@@ -242,6 +242,10 @@ class Ensemble:
 
     def wait_until_serving(self, server):
         deadline = time.monotonic() + START_LIMIT_S
+        if server.apache:
+            # ZooKeeper's followers give an elected leader half a second to open its port, and then elect another. The first one waits
+            # for them until `initLimit` has passed.
+            deadline += int(server.settings.get("initLimit", 0)) * int(server.settings.get("tickTime", 2000)) / 1000
         # Falconer answers clients before its vote counts, and prints its ready line after that. Only then may another server fail.
         while mode(server) not in ("leader", "follower") or not (server.apache or server.serves()):
             assert server.alive(), f"the server ended with {server.child.returncode}:\n{server.log()}"
