@@ -405,6 +405,18 @@ impl ClientConn {
         timeout_ms - (timeout_ms * 2 / 5).min(MARGIN_MS_MAX)
     }
 
+    /// Returns how long the client has had to send its request or to read its response.
+    pub(crate) fn transfer_ms(&self, now_us: u64) -> u64 {
+        // The server delays this request, so the wait says nothing about the client.
+        let waits_for_memory = self.long_frame_since_ms.is_some() && self.admitted_frame_bytes == 0;
+        if waits_for_memory {
+            return 0;
+        }
+
+        let began_us = self.admitted_us.max(self.figures.last_response_us);
+        now_us.saturating_sub(began_us) / 1000
+    }
+
     /// Returns the time without a response after which a client disconnects.
     fn read_timeout_ms(&self) -> u64 {
         self.timeout_ms.max(0) as u64 * 2 / 3
@@ -719,6 +731,17 @@ mod tests {
         );
         conn.phase = phase;
         conn
+    }
+
+    #[test]
+    fn a_wait_for_memory_is_not_part_of_a_transfer() {
+        let mut conn = conn(ConnPhase::Open);
+        conn.long_frame_since_ms = Some(0);
+        assert_eq!(conn.transfer_ms(3_000_000), 0);
+
+        conn.admitted_frame_bytes = 900_000;
+        conn.admitted_us = 3_000_000;
+        assert_eq!(conn.transfer_ms(3_250_000), 250);
     }
 
     fn frame(conn: &ClientConn, bytes: &[u8]) -> String {

@@ -88,7 +88,7 @@ pub(crate) struct EvictionRank {
 impl EvictionRank {
     const MAX: EvictionRank = EvictionRank {
         rounded_bytes: u64::MAX,
-        age_steps: 0,
+        age_steps: Self::AGE_STEPS_MAX,
     };
     const AGE_STEP_MS: u64 = 100;
     const AGE_STEPS_MAX: u64 = 10;
@@ -98,6 +98,11 @@ impl EvictionRank {
             rounded_bytes: bytes.next_multiple_of(bytes.next_power_of_two().div_ceil(16)),
             age_steps: (transfer_ms / Self::AGE_STEP_MS).min(Self::AGE_STEPS_MAX),
         }
+    }
+
+    /// Returns whether the client has had time for its transfer, and has not finished it.
+    fn is_slow(self) -> bool {
+        self.age_steps > 0
     }
 }
 
@@ -171,6 +176,8 @@ pub(crate) struct MemoryPool {
     last_stall: Option<(u64, u64)>,
     /// Memory that closing connections has yet to free.
     owed_bytes: u64,
+    /// The part of it that is freed only by closing slow clients.
+    optional_bytes: u64,
     ranking: Ranking,
     /// The start of the last eviction, and the lowest memory in use since then.
     evicted_ms: u64,
@@ -193,6 +200,7 @@ impl MemoryPool {
             stall: None,
             last_stall: None,
             owed_bytes: 0,
+            optional_bytes: 0,
             ranking: Ranking::default(),
             evicted_ms: 0,
             lowest_used_bytes: 0,
@@ -313,8 +321,8 @@ impl MemoryPool {
 
         let mut conns = conns.peekable();
         let mut count = 0;
-        while self.owed_bytes > 0
-            && let Some((_, bytes)) = conns.next_if(|(rank, _)| *rank >= highest_elsewhere)
+        while let Some((_, bytes)) =
+            conns.next_if(|(rank, _)| *rank >= highest_elsewhere && self.must_close(*rank))
         {
             self.owed_bytes = self.owed_bytes.saturating_sub(bytes);
             count += 1;
@@ -322,11 +330,22 @@ impl MemoryPool {
 
         let (highest, _) = conns.next().unwrap_or_default();
         self.shards.entry(shard).or_default().highest_rank = Some(highest);
-        if highest.max(highest_elsewhere).rounded_bytes == 0 {
-            // The rest belongs to connections that are already closing.
+        if !self.must_close(highest.max(highest_elsewhere)) {
             self.owed_bytes = 0;
         }
         count
+    }
+
+    /// Returns whether the eviction continues, given the highest rank that is left.
+    fn must_close(&self, rank: EvictionRank) -> bool {
+        if rank.rounded_bytes == 0 {
+            // The rest belongs to connections that are already closing.
+            false
+        } else if rank.is_slow() {
+            self.owed_bytes > 0
+        } else {
+            self.owed_bytes > self.optional_bytes
+        }
     }
 
     fn evict_if_stalled(&mut self, excess_bytes: u64, is_urgent: bool, now_ms: u64) {
@@ -360,14 +379,17 @@ impl MemoryPool {
         } else if now_ms >= stall.since_ms + timeout_ms {
             // If further stalled clients take the freed memory, the others must not wait for each
             // of them in turn.
-            let bytes = match self.last_stall {
-                Some((at_ms, bytes)) if stall.since_ms < at_ms + STALL_MS => {
-                    (4 * (bytes + self.margin_bytes())).min(buffer_bytes / 2)
-                }
-                _ => excess_bytes,
-            };
+            let escalated_bytes = self
+                .last_stall
+                .filter(|(at_ms, _)| stall.since_ms < at_ms + STALL_MS)
+                .map(|(_, bytes)| (4 * (bytes + self.margin_bytes())).min(buffer_bytes / 2));
+            let bytes = escalated_bytes.unwrap_or(excess_bytes);
             self.last_stall = Some((now_ms, bytes));
             self.begin_eviction(bytes, stall.ranking);
+
+            // The increase must not reach the clients that it is meant to serve. A fast one may be
+            // the largest of them, because much of its request arrives before a pause takes effect.
+            self.optional_bytes = escalated_bytes.map_or(0, |bytes| bytes / 4 * 3);
 
             // Closing a watcher may free no page. One stall must not close them all in turn.
             self.stall = Some(starting_now(Ranking::Buffers));
@@ -396,6 +418,7 @@ impl MemoryPool {
             }
         }
         self.owed_bytes = self.owed_bytes.max(self.margin_bytes()) + excess_bytes;
+        self.optional_bytes = 0;
     }
 
     /// Returns what clients hold beyond their reserve.
@@ -456,7 +479,7 @@ mod tests {
     fn victims(pool: &mut MemoryPool, shard: u16, sizes_mib: &[u64], now_ms: u64) -> usize {
         pool.select_victims(
             shard,
-            sizes_mib.iter().map(|mib| ranked(mib * MIB, 0)),
+            sizes_mib.iter().map(|mib| ranked(mib * MIB, STALL_MS)),
             now_ms,
         )
     }
@@ -490,6 +513,59 @@ mod tests {
 
         pool.report(0, holding(290, 0), resident(420, 3 * STALL_MS));
         assert_eq!(victims(&mut pool, 0, &[5; 58], 3 * STALL_MS), 12);
+    }
+
+    /// Returns a pool whose second stall has begun an eviction of just over 56 MiB, of which 36 are
+    /// optional.
+    fn after_two_stalls() -> MemoryPool {
+        let mut pool = pool();
+        pool.report(0, holding(300, 0), resident(420, 0));
+        pool.report(0, holding(300, 0), resident(420, STALL_MS));
+        victims(&mut pool, 0, &[5; 60], STALL_MS);
+        pool.report(0, holding(300, 0), resident(420, 2 * STALL_MS));
+        pool
+    }
+
+    #[test]
+    fn a_repeated_stall_spares_waiting_clients_if_slow_ones_free_enough() {
+        let closed = |slow_count: usize| {
+            let slow = std::iter::repeat_n(ranked(MIB, STALL_MS), slow_count);
+            let waiting = std::iter::repeat(ranked(MIB, 0));
+            let mut pool = after_two_stalls();
+            let count = pool.select_victims(0, slow.chain(waiting), 2 * STALL_MS);
+            assert_eq!(pool.owed_bytes, 0);
+            count
+        };
+
+        assert_eq!(closed(100), 57);
+        assert_eq!(closed(30), 30);
+        assert_eq!(closed(5), 21);
+    }
+
+    #[test]
+    fn a_waiting_client_does_not_shield_the_slow_ones_of_another_shard() {
+        let now_ms = 2 * STALL_MS;
+        let mut pool = after_two_stalls();
+        pool.report(1, holding(0, 0), resident(420, now_ms));
+        let slow = [ranked(MIB, STALL_MS); 25];
+        let waiting = [ranked(MIB, 0); 100];
+        let both = || slow.into_iter().chain(waiting);
+
+        assert_eq!(pool.select_victims(0, both(), now_ms), 0);
+        assert_eq!(pool.select_victims(1, both(), now_ms), 25);
+        assert_eq!(pool.select_victims(0, both(), now_ms), 25);
+        assert_eq!(pool.owed_bytes, 0);
+    }
+
+    #[test]
+    fn memory_above_the_close_level_is_freed_although_no_client_is_slow() {
+        let now_ms = 2 * STALL_MS;
+        let mut pool = after_two_stalls();
+        let waiting = || std::iter::repeat(ranked(MIB, 0));
+        pool.select_victims(0, waiting(), now_ms);
+
+        pool.report(0, holding(300, 0), resident(450, now_ms));
+        assert_eq!(pool.select_victims(0, waiting(), now_ms), 11);
     }
 
     #[test]

@@ -93,8 +93,7 @@ impl Shard {
         };
         let rank = |conn: &ClientConn| {
             let bytes = size(conn) as u64;
-            let began_us = conn.admitted_us.max(conn.figures.last_response_us);
-            let transfer_ms = self.cx.now_us.saturating_sub(began_us) / 1000;
+            let transfer_ms = conn.transfer_ms(self.cx.now_us);
             (EvictionRank::new(bytes, transfer_ms), bytes, conn.id)
         };
         let mut ranked: Vec<_> = self
