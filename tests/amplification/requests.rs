@@ -327,6 +327,38 @@ fn small_world(bounds: ShardLimits) -> World {
     World::new(Shape::all().last().unwrap(), false, bounds)
 }
 
+/// A buffer that has doubled was copied, which halves the rate at which a shard builds responses.
+#[test]
+fn the_stat_after_a_long_record_does_not_double_the_buffer() {
+    let mut world = small_world(ShardLimits::default());
+    let client = world.connect();
+    let name = |number| format!("/long/{number:0200}");
+    world.create_all(client, &["/long".into()]);
+    world.create_all(client, &Vec::from_iter((0..3000).map(name)));
+    let set = [text("/long"), text(vec![7; 900_000]), int(-1)].concat();
+    let (codes, _) = world.exchange(client, &frame(opcode::SET_DATA, &set));
+    assert_eq!(codes, [0]);
+
+    let mut doubled = Vec::new();
+    for op in [opcode::GET_DATA, opcode::GET_CHILDREN2] {
+        let read = frame(op, &[text("/long"), vec![0]].concat());
+        // The second read of a list fills the cache.
+        world.exchange(client, &read);
+        world.exchange(client, &read);
+        world.server.pass(1);
+
+        world.server.receive(client, &read);
+        let shard = &mut world.server.shards[client.shard];
+        let output = shard.take_output(client.conn);
+        assert!(output.len() > 600_000, "opcode {op}");
+        if output.capacity() > output.len() * 3 / 2 {
+            doubled.push(op);
+        }
+        shard.sent(client.conn, output);
+    }
+    assert_eq!(doubled, [0; 0]);
+}
+
 #[test]
 fn every_opcode_that_the_server_knows_has_a_well_formed_case() {
     let mut world = small_world(ShardLimits::default());

@@ -16,7 +16,7 @@ use crate::tree::{AclId, NodeRef, TreeView, path};
 use crate::watch::{WatchKind, WatcherType, Watches, watch_bytes};
 use falconer_wire::code::Code;
 use falconer_wire::jute;
-use falconer_wire::limits::{OUTPUT_BYTES_MAX, SMALL_SHARE};
+use falconer_wire::limits::SMALL_SHARE;
 use falconer_wire::record::{Acl, Stat, event, xid as xids};
 use falconer_wire::request::keeper::{LIST_RECURSIVE, ReadOp};
 use falconer_wire::request::{Request, RequestDecodeError, WatchList, opcode};
@@ -379,10 +379,7 @@ impl<'a> ReadContext<'a> {
             }
             found => found.map(|node| self.visible_data(path, node))?,
         };
-        // Otherwise the Stat would make the buffer double, and copy the data again.
-        if let Some(large) = data.filter(|data| data.len() > OUTPUT_BYTES_MAX) {
-            out.reserve(large.len() + SMALL_SHARE as usize);
-        }
+        reserve_for_record(out, data.map_or(0, <[u8]>::len));
         jute::write_buffer(out, data);
         stat.encode(out);
         if watch {
@@ -426,6 +423,7 @@ impl<'a> ReadContext<'a> {
         let mark = out.len();
         let stat = node.stat();
         if self.listed.matches(path, stat.pzxid) {
+            reserve_for_record(out, self.listed.names.len());
             out.extend_from_slice(&self.listed.names);
         } else {
             self.add_work(stat.num_children as u64 * cost::NAME);
@@ -694,6 +692,15 @@ impl<'a> ReadContext<'a> {
         } else {
             denied.push(opcode::SET_WATCHES, path);
         }
+    }
+}
+
+/// Makes room for a long record and for what follows it. Otherwise its Stat would make the buffer
+/// double, which copies the record again.
+#[inline]
+fn reserve_for_record(out: &mut Vec<u8>, record_bytes: usize) {
+    if record_bytes > SMALL_SHARE as usize {
+        out.reserve(record_bytes + SMALL_SHARE as usize);
     }
 }
 
