@@ -327,7 +327,7 @@ fn small_world(bounds: ShardLimits) -> World {
     World::new(Shape::all().last().unwrap(), false, bounds)
 }
 
-/// A buffer that has doubled was copied, which halves the rate at which a shard builds responses.
+/// A buffer that doubles copies the record a second time.
 #[test]
 fn the_stat_after_a_long_record_does_not_double_the_buffer() {
     let mut world = small_world(ShardLimits::default());

@@ -387,8 +387,9 @@ impl MemoryPool {
             self.last_stall = Some((now_ms, bytes));
             self.begin_eviction(bytes, stall.ranking);
 
-            // The increase must not reach the clients that it is meant to serve. A fast one may be
+            // Most of the increase spares the clients that it is meant to serve. A fast one may be
             // the largest of them, because much of its request arrives before a pause takes effect.
+            // The rest is freed in any case, or waiting clients could keep all the memory.
             self.optional_bytes = escalated_bytes.map_or(0, |bytes| bytes / 4 * 3);
 
             // Closing a watcher may free no page. One stall must not close them all in turn.
