@@ -9,6 +9,7 @@ import pytest
 import servers
 from copies import falconer
 from directories import read, write
+from on_call import frozen
 from procedures import assert_is_fenced, blocks, commands, shell
 from sites import MAIN, STANDBY, Sites, Writer
 
@@ -140,3 +141,18 @@ def test_the_leadership_follows_the_priorities(kind):
         sites.until(lambda: sites.leader() == 2 and "an operator has chosen the current leader" in status(sites[2]))
         sites.until(lambda: servers.four_letters(sites[2].port, b"ydld") == "Sent yield leadership request to leader.")
         sites.until(lambda: sites.leader() == 1)
+
+
+def test_a_successor_that_stalls_within_the_election_timeout_still_leads():
+    flags = ["-Dreplication.election_timeout_ms=4000", "-Dreplication.leaderless_ms=8000"]
+    with Sites("keeper", priorities={3: 10, 1: 5}, ids=MAIN, flags=flags) as sites:
+        sites.until(lambda: sites.leader() == 3)
+
+        # A leader refuses a transfer during its first election timeout.
+        time.sleep(5)
+        with frozen([sites[1]]):
+            assert servers.four_letters(sites[3].port, b"ydld") == "Sent yield leadership request to leader."
+            time.sleep(1)
+
+        sites.until(sites.leader)
+        assert sites.leader() == 1

@@ -138,6 +138,7 @@ impl ExploredZab {
                 }
                 drawn.round = rename(&mut looking.round, CURRENT_ROUND);
                 looking.previous.clear();
+                looking.successor = None;
                 if looking.next_round_ms != u64::MAX {
                     looking.next_round_ms = looking.next_round_ms.min(NOW_MS + 1);
                 }

@@ -149,7 +149,7 @@ impl Zab {
     pub fn new(config: ZabConfig, mut start: ZabStartState, now_ms: u64) -> Zab {
         let role = match start.hole.take() {
             Some(range) => ZabRole::Repairing(Box::new(LogRepair::new(range, now_ms))),
-            None => ZabRole::Looking(LookingState::new(now_ms)),
+            None => ZabRole::Looking(LookingState::new(now_ms, None)),
         };
         let mut cx = ZabContext::new(config, start, now_ms);
         cx.transitions
@@ -269,7 +269,8 @@ impl Zab {
                 self.role.change(cx, next);
             }
             ZabRole::Repairing(repair) => repair.send_repair_request(cx),
-            ZabRole::Looking(_) | ZabRole::Candidate(_) => {}
+            ZabRole::Looking(looking) => looking.stop_awaiting(peer),
+            ZabRole::Candidate(_) => {}
         }
     }
 

@@ -2,7 +2,9 @@
 //! returns a [`NextRole`].
 
 use super::context::ZabContext;
-use super::election::{Campaign, CandidateState, EpochRequest, EpochVote, LookingState};
+use super::election::{
+    AwaitedSuccessor, Campaign, CandidateState, EpochRequest, EpochVote, LookingState,
+};
 use super::follower::FollowerState;
 use super::leader::LeaderState;
 use super::protocol::message::PeerMessage;
@@ -264,27 +266,20 @@ impl ZabRole {
         }
     }
 
-    /// Gives up the current role. A server with a full disk waits an extra election timeout, so
-    /// that the others go first.
+    /// Gives up the current role.
     pub(super) fn become_looking(
         &mut self,
         cx: &mut ZabContext,
         delay: PreVoteDelay,
         cause: Cause,
     ) {
-        let timeout_ms = cx.timeouts.response_ms(cx.now_ms);
         let successor = self.leader().and_then(|leader| leader.best_successor(cx));
-        let delay_ms = match (delay, successor) {
-            (PreVoteDelay::Successor(first), _) if first == cx.me() => 0,
-            (PreVoteDelay::Successor(first), _) | (PreVoteDelay::Ranked, Some(first)) => {
-                cx.timeouts.pre_vote_lease_ms(first, cx.now_ms)
-            }
-            (PreVoteDelay::Ranked, None) => {
-                cx.campaign_delay_ms(self.follower().map(|follower| follower.leader))
-            }
-            (PreVoteDelay::Random, _) => cx.random_below(timeout_ms),
-            (PreVoteDelay::Forever, _) => u64::MAX,
+        let own_delay = match (delay, successor) {
+            (PreVoteDelay::Ranked, Some(named)) => PreVoteDelay::Successor(named),
+            _ => delay,
         };
+        let looking = self.schedule_pre_vote(cx, own_delay);
+
         if let PreVoteDelay::Successor(named) = delay {
             cx.priorities.on_leader(named, cx.now_ms);
         }
@@ -303,11 +298,36 @@ impl ZabRole {
             );
             cx.outbox.push(ZabEffect::Change(RoleChange::Lost));
         }
-        *self = ZabRole::Looking(LookingState::new(
-            delay_ms.saturating_add(cx.now_ms + if cx.is_disk_full { timeout_ms } else { 0 }),
-        ));
+
+        *self = ZabRole::Looking(looking);
         cx.transitions
             .record(RoleStatus::Looking, cx.disk.promise().epoch, cause);
+    }
+
+    /// Returns the looking role that follows this one. A server with a full disk waits an extra
+    /// election timeout, so that the others go first.
+    fn schedule_pre_vote(&self, cx: &mut ZabContext, delay: PreVoteDelay) -> LookingState {
+        let timeout_ms = cx.timeouts.response_ms(cx.now_ms);
+        let start_ms = cx.now_ms + if cx.is_disk_full { timeout_ms } else { 0 };
+
+        let delay_ms = match delay {
+            PreVoteDelay::Successor(named) if named == cx.me() => 0,
+            PreVoteDelay::Successor(named) => cx.timeouts.pre_vote_lease_ms(named, cx.now_ms),
+            PreVoteDelay::Ranked => {
+                cx.campaign_delay_ms(self.follower().map(|follower| follower.leader))
+            }
+            PreVoteDelay::Random => cx.random_below(timeout_ms),
+            PreVoteDelay::Forever => u64::MAX,
+        };
+
+        let successor = match delay {
+            PreVoteDelay::Successor(server) if cx.outbox.is_up(server) => Some(AwaitedSuccessor {
+                server,
+                until_ms: start_ms + timeout_ms,
+            }),
+            _ => None,
+        };
+        LookingState::new(start_ms.saturating_add(delay_ms), successor)
     }
 
     /// Accepts the vote request or the invitation of `leader`. An epoch renewal does not disconnect

@@ -3,6 +3,7 @@
 use super::*;
 use crate::plan::WorkloadFocus;
 use crate::regressions::SavedPlan;
+use falconer_core::zab::priority::LeadershipMove;
 use std::path::Path;
 
 /// Rare code paths that the test's plans must reach.
@@ -217,6 +218,39 @@ fn a_new_leader_that_hangs_has_a_fresh_lease() {
     }
 }
 
+/// Server 1 asks to lead, and is paused for half an election timeout when the leader steps down.
+#[test]
+fn a_short_pause_does_not_fail_a_leadership_transfer() {
+    let mut transfers = 0;
+    for seed in 0..6 {
+        let world = World::new(RunPlan {
+            // These clients request no leadership transfer.
+            focus: WorkloadFocus::Recipes,
+            leases: true,
+            ..RunPlan::plain(seed)
+        });
+        let mut has_asked = false;
+        let mut leader = None;
+
+        run_observed(world, |world| {
+            if !has_asked && world.now_ms() >= 1000 {
+                let now = world.clock(1);
+                let process = world.machine(1).process.as_mut().unwrap();
+                has_asked = process.pipeline.move_leadership(LeadershipMove::Here, now);
+            }
+
+            let hits = falconer_wire::marks::take_hits();
+            if hits.contains_key("leadership transferred to a chosen successor") {
+                transfers += 1;
+                world.machine(1).paused_until_us = world.now_us + 150_000;
+            }
+            leader = world.fault_target(0);
+        });
+        assert_eq!(leader, Some(1), "seed {seed}");
+    }
+    assert!(transfers >= 3, "{transfers} transfers");
+}
+
 /// D21: the followers' disks commit batches that the leader's disk is late with.
 #[test]
 fn a_leaders_slow_disk_does_not_stop_the_ensemble() {
@@ -282,13 +316,13 @@ fn retaining_plan(seed: u64, fault: Fault, end_ms: u64) -> RunPlan {
 }
 
 /// Like [`run_plan`], but calls `observe` after each event of the fault phase.
-fn run_observed(mut world: World, mut observe: impl FnMut(&World)) {
+fn run_observed(mut world: World, mut observe: impl FnMut(&mut World)) {
     while let Some(Reverse((at_us, _, event))) =
         world.queue.pop_if_before(world.plan.duration_ms * 1000)
     {
         world.now_us = at_us;
         world.handle(event);
-        observe(&world);
+        observe(&mut world);
     }
     world.settle();
 }

@@ -22,10 +22,19 @@ pub(in crate::zab) struct LookingState {
     /// The peers that have had the pre-vote lease. It is not renewed, or a peer that cannot win
     /// would block the others forever.
     leased: BTreeSet<u16>,
+    pub successor: Option<AwaitedSuccessor>,
+}
+
+/// The peer that the last leader has named. No round starts before `until_ms` while it can still
+/// win. Otherwise one slow fsync on that peer would give the leadership to another voter.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::zab) struct AwaitedSuccessor {
+    pub server: u16,
+    pub until_ms: u64,
 }
 
 impl LookingState {
-    pub(crate) fn new(next_round_ms: u64) -> LookingState {
+    pub(crate) fn new(next_round_ms: u64, successor: Option<AwaitedSuccessor>) -> LookingState {
         LookingState {
             next_round_ms,
             requested_ms: None,
@@ -33,14 +42,25 @@ impl LookingState {
             responses: Default::default(),
             previous: Default::default(),
             leased: Default::default(),
+            successor,
         }
+    }
+
+    fn due_ms(&self) -> u64 {
+        let awaited_ms = self.successor.map_or(0, |successor| successor.until_ms);
+        self.next_round_ms.max(awaited_ms)
+    }
+
+    /// Stops waiting for `peer`, which cannot get this server's vote.
+    pub(crate) fn stop_awaiting(&mut self, peer: u16) {
+        self.successor.take_if(|successor| successor.server == peer);
     }
 
     pub(crate) fn deadline_ms(&self, cx: &ZabContext) -> u64 {
         if cx.may_pre_vote() {
-            self.next_round_ms
+            self.due_ms()
         } else {
-            self.next_round_ms.max(cx.now_ms + cx.config.heartbeat_ms)
+            self.due_ms().max(cx.now_ms + cx.config.heartbeat_ms)
         }
     }
 
@@ -48,7 +68,7 @@ impl LookingState {
     /// it completes.
     #[must_use]
     pub(crate) fn tick(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
-        if cx.now_ms >= self.next_round_ms && cx.may_pre_vote() {
+        if cx.now_ms >= self.due_ms() && cx.may_pre_vote() {
             self.start_pre_vote(cx)
         } else {
             None
@@ -125,6 +145,8 @@ impl LookingState {
 
     /// Follows up on a pre-vote that this server has denied to `peer`, whose log ends at `last`.
     pub(super) fn on_pre_vote_denied(&mut self, cx: &mut ZabContext, peer: u16, last: Zxid) {
+        self.stop_awaiting(peer);
+
         let own = cx.log.durable().zxid;
         if last < own
             && self.requested_ms.is_none()

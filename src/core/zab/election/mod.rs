@@ -16,7 +16,7 @@ mod tally;
 
 pub(super) use candidate::{Campaign, CandidateState};
 pub(super) use epoch_limit::EpochLimit;
-pub(super) use looking::LookingState;
+pub(super) use looking::{AwaitedSuccessor, LookingState};
 
 use super::context::ZabContext;
 use super::protocol::message::{EpochKind, PeerMessage};

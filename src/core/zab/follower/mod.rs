@@ -254,7 +254,7 @@ impl FollowerState {
                 bytes,
             } if is_source(epoch) => self.on_chunk(cx, zxid, offset, bytes),
             PeerMessage::StepDown { heir: successor } if peer == self.leader => {
-                return Some(self.on_step_down(cx, decode_optional_id(successor)));
+                return Some(self.on_step_down(decode_optional_id(successor)));
             }
             PeerMessage::Feeds { .. } => self.reconsider_source(cx),
             PeerMessage::Ack {
@@ -287,10 +287,8 @@ impl FollowerState {
 
     /// Handles our leader stepping down in favour of `successor`, or else of any server.
     #[must_use]
-    fn on_step_down(&self, cx: &ZabContext, successor: Option<u16>) -> NextRole {
-        let delay = successor
-            .filter(|_| !cx.is_disk_full)
-            .map_or(PreVoteDelay::Ranked, PreVoteDelay::Successor);
+    fn on_step_down(&self, successor: Option<u16>) -> NextRole {
+        let delay = successor.map_or(PreVoteDelay::Ranked, PreVoteDelay::Successor);
         NextRole::Looking(delay, Cause::LeaderSteppedDown(self.leader))
     }
 
@@ -303,7 +301,7 @@ impl FollowerState {
         peer: u16,
         ended: u32,
     ) -> Option<NextRole> {
-        (self.epoch <= ended && cx.voters.is_voter(peer)).then(|| self.on_step_down(cx, Some(peer)))
+        (self.epoch <= ended && cx.voters.is_voter(peer)).then(|| self.on_step_down(Some(peer)))
     }
 
     pub(super) fn on_log_durable(&mut self, cx: &mut ZabContext) {

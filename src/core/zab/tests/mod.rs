@@ -48,6 +48,8 @@ struct ZabTestNet {
     /// at all.
     stuck: BTreeSet<u16>,
     stalled: BTreeSet<u16>,
+    /// Servers whose timers, messages and disk writes wait.
+    paused: BTreeSet<u16>,
     /// Disconnects as (server, peer). `None` if the test expects none.
     given_up: Option<Vec<(u16, u16)>>,
     cut: BTreeSet<u16>,
@@ -104,6 +106,7 @@ impl ZabTestNet {
             now_ms: 0,
             stuck: BTreeSet::new(),
             stalled: BTreeSet::new(),
+            paused: BTreeSet::new(),
             given_up: None,
             cut: BTreeSet::new(),
         };
@@ -129,8 +132,8 @@ impl ZabTestNet {
         for _ in 0..ms / 10 {
             self.now_ms += 10;
             let now_ms = self.now_ms;
-            for s in self.servers.values_mut() {
-                s.zab.tick(now_ms);
+            for id in self.running() {
+                self.zab(id).tick(now_ms);
             }
             self.settle();
         }
@@ -138,10 +141,15 @@ impl ZabTestNet {
 
     fn settle(&mut self) {
         for _ in 0..200 {
-            for id in self.servers.keys().copied().collect::<Vec<_>>() {
+            for id in self.running() {
                 self.turn(id);
             }
         }
+    }
+
+    fn running(&self) -> Vec<u16> {
+        let ids = self.servers.keys().copied();
+        ids.filter(|id| !self.paused.contains(id)).collect()
     }
 
     fn turn(&mut self, id: u16) {

@@ -87,3 +87,81 @@ fn a_transfer_is_abandoned_if_the_successor_does_not_catch_up() {
         (Some((old, epoch)), false)
     );
 }
+
+/// The lowest id, which loses every race against another candidate.
+const SUCCESSOR: u16 = 1;
+
+/// Returns five voters whose leader has just stepped down for a paused [`SUCCESSOR`].
+fn with_paused_successor(prepare: impl FnOnce(&mut ZabTestNet)) -> ZabTestNet {
+    let mut net = ZabTestNet::new(5, 0, |_| ZabStartState::fresh(7));
+    net.wait(500);
+    prepare(&mut net);
+
+    let (old, _) = net.leader().unwrap();
+    assert_eq!(net.zab(old).hand_over(SUCCESSOR), TransferOutcome::Begun);
+    net.paused.insert(SUCCESSOR);
+    net.settle();
+    assert_eq!(net.leader(), None);
+    net
+}
+
+fn assert_successor_wins_after_pause(mut net: ZabTestNet) {
+    net.wait(250);
+    net.paused.clear();
+    net.wait(20);
+    assert_eq!(net.leader().map(|(new, _)| new), Some(SUCCESSOR));
+}
+
+#[test]
+fn a_successor_that_starts_late_wins() {
+    assert_successor_wins_after_pause(with_paused_successor(|_| {}));
+}
+
+#[test]
+fn a_successor_with_one_slow_fsync_wins() {
+    let mut net = with_paused_successor(|_| {});
+    let now_ms = net.now_ms;
+    net.zab(SUCCESSOR).tick(now_ms);
+    net.turn(SUCCESSOR);
+    net.settle();
+    assert!(net.zab(SUCCESSOR).cx.disk.is_writing_promise());
+
+    assert_successor_wins_after_pause(net);
+}
+
+#[test]
+fn the_pre_vote_of_a_lagging_voter_does_not_end_a_transfer() {
+    let mut net = with_paused_successor(|net| {
+        let (old, epoch) = net.leader().unwrap();
+        net.cut.insert(2);
+        net.propose(old, Zxid::new(epoch, 1));
+        net.wait(1500);
+    });
+    net.cut.clear();
+    let now_ms = net.now_ms;
+    net.zab(2).peer_up(3, version::NEWEST, now_ms);
+
+    assert_successor_wins_after_pause(net);
+}
+
+#[test]
+fn a_hung_successor_is_replaced_after_the_election_timeout_by_a_voter_with_space() {
+    let mut net = with_paused_successor(|net| {
+        for server in [3, 4, 5] {
+            net.zab(server).set_full(true);
+        }
+    });
+    net.wait(320);
+    assert_eq!(net.leader().map(|(new, _)| new), Some(2));
+}
+
+#[test]
+fn a_crashed_successor_is_replaced_before_the_election_timeout() {
+    let mut net = with_paused_successor(|_| {});
+    let now_ms = net.now_ms;
+    for server in net.running() {
+        net.zab(server).peer_down(SUCCESSOR, now_ms);
+    }
+    net.wait(100);
+    assert!(net.leader().is_some());
+}
