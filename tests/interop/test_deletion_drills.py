@@ -146,10 +146,13 @@ def test_the_members_of_an_ensemble_keep_their_votes(make_ensemble, count):
     ensemble = make_ensemble()
     first = ensemble.servers[0]
     nodes = populate(first, "young")
+    # Only a new server has a fixed number of segments. One that replaces deleted segments may add another.
+    for server in ensemble.servers:
+        wait_for_segments(server)
 
     def restart(deleted_meanwhile="nothing"):
         for server in ensemble.servers:
-            wait_for_segments(server).kill()
+            server.kill()
         for server in ensemble.servers[:count]:
             delete(server, deleted_meanwhile)
         wait_for_voters(ensemble.start())
