@@ -413,6 +413,7 @@ mod tests {
             include_str!("../../../tests/releases/0.3.0/log-modules.txt"),
             include_str!("../../../tests/releases/0.4.0/log-modules.txt"),
             include_str!("../../../tests/releases/0.5.0/log-modules.txt"),
+            include_str!("../../../tests/releases/0.6.0/log-modules.txt"),
         ];
         for module in releases.into_iter().flat_map(str::lines) {
             assert!(filter(&format!("{module}=debug")).is_ok(), "{module}");
