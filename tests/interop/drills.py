@@ -10,7 +10,7 @@ from directories import until, wait_for_service
 from procedures import DISCARD, RECOVER, blocks, commands, run_on, shell
 
 MARKS = [pytest.mark.falconer_only("Falconer's own procedures"), pytest.mark.time_limit(300), tiers.RECOVERY]
-VERIFY, MOVE_ASIDE, RESTORE, STATUS = commands("back-up-and-restore", "Restore to stopped servers")
+VERIFY, MOVE_ASIDE, RESTORE, STATUS = commands("recover-from-disaster", "Restore to stopped servers")
 make_ensemble = procedures.make_ensemble
 
 

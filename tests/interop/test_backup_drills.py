@@ -1,4 +1,4 @@
-"""Varies the procedures of continuous-backup.md and off-site-backups.md. See `drills`."""
+"""Varies the procedures of the continuous backup and its off-site copy. See `drills`."""
 
 import os
 import re
@@ -7,6 +7,7 @@ import string
 import subprocess
 
 import drills
+import path_examples
 import pytest
 import servers
 import test_members
@@ -19,10 +20,12 @@ from test_backup_sites import TOOLS, UPLOAD, issue
 pytestmark = drills.MARKS
 needs_rclone = pytest.mark.skipif(not shutil.which("rclone", path=TOOLS), reason="needs .ci/install rclone")
 
-ENVIRONMENT, ENABLE, VERIFY = commands("continuous-backup", "Run it with systemd")
-(NEW_DIRECTORY,) = commands("continuous-backup", "After a restore or a rebuild")
-(SEND,) = commands("off-site-backups", "Upload")[:1]
-DOWNLOAD, VERIFY_DOWNLOAD = commands("off-site-backups", "Restore")
+SET_UP, FIRST_CHECK = (block.text for block in path_examples.blocks("docs/operating/set-up-backups.md")[:2])
+ENVIRONMENT, ENABLE = SET_UP.split("<<END\n")[1].split("END\n")
+((VERIFY, _),) = path_examples.commands(FIRST_CHECK)
+(NEW_DIRECTORY,) = commands("back-up-and-restore", "After a restore or a rebuild")
+(SEND,) = commands("back-up-and-restore", "Keep backups off site")[:1]
+DOWNLOAD, VERIFY_DOWNLOAD = commands("back-up-and-restore", "Download an off-site copy")
 UNIT = (servers.ROOT / "tuning/falconer-backup.service").read_text()
 
 
@@ -43,8 +46,8 @@ class BackupMachine(Follower):
             "/var/lib/falconer-backup": self.directory,
             "/etc/falconer": self.home / "certs",
             "zk1:2281,zk2:2281,zk3:2281": f"127.0.0.1:{self.server.settings['secureClientPort']}",
-            "PASSWORD": "secret",
-            "0.0.0.0:7001": f"127.0.0.1:{self.port}",
+            "$(cat super.password)": "secret",
+            "127.0.0.1:7001": f"127.0.0.1:{self.port}",
             "/usr/share/doc/falconer/examples/upload.sh": UPLOAD,
             "s3:my-bucket": self.home / "my-bucket",
         }
@@ -55,7 +58,7 @@ class BackupMachine(Follower):
         if verb == "stop" and is_running:
             self.stop()
         elif verb != "stop" and not is_running:
-            settings = re.search("^Environment=(.*)", UNIT, re.MULTILINE)[1].split() + self.localise(ENVIRONMENT).split()
+            settings = self.localise(re.search("^Environment=(.*\n)", UNIT, re.MULTILINE)[1] + ENVIRONMENT).split()
             environment = dict(setting.split("=", 1) for setting in settings)
             command = string.Template(self.localise(re.search("^ExecStart=(.*)", UNIT, re.MULTILINE)[1])).substitute(environment)
             self.directory.mkdir(exist_ok=True)
@@ -126,7 +129,7 @@ def test_a_continuous_backup(machine, make_secured_server, restored, mistake):
     machine.run(ENABLE)
     nodes = machine.back_up("first")
     if mistake == "a second process":
-        assert "another process" in machine.run("falconer backup --follow /var/lib/falconer-backup --http http://0.0.0.0:7001", refusal)
+        assert "another process" in machine.run("falconer backup --follow /var/lib/falconer-backup --http http://127.0.0.1:7001", refusal)
     elif mistake == "a wait":
         machine.systemctl("stop")
         nodes |= write(machine.server, "meanwhile")

@@ -1,4 +1,4 @@
-"""Varies the procedures of replace-a-disk.md and repair-a-corrupt-server.md. See `drills`."""
+"""Varies the procedures of repair-a-corrupt-server.md. See `drills`."""
 
 import os
 import signal
@@ -17,8 +17,8 @@ pytestmark = drills.MARKS
 make_ensemble = procedures.make_ensemble
 make_scrubbed_ensemble = test_scrub.make_ensemble
 
-CAN_STOP, WRITE_ID, WAIT = commands("replace-a-disk", "Procedure")
-STATUS, END_WARNING = commands("repair-a-corrupt-server", "When to act")
+CAN_STOP, WRITE_ID, WAIT = commands("repair-a-corrupt-server", "Replace a disk")
+STATUS, END_WARNING = commands("repair-a-corrupt-server", "Corrupt memory")
 (QUARANTINE,) = commands("repair-a-corrupt-server", "Resolve a difference")
 VALUE = b"a value that one server applies wrongly"
 

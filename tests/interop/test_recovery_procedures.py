@@ -159,8 +159,8 @@ def test_continue_from_a_snapshot_that_is_newer_than_the_log(make_server):
 
 @pytest.mark.parametrize("method", ["replace", pytest.param("quarantine", marks=tiers.RECOVERY)])
 def test_replace_a_disk(make_ensemble, method):
-    status, write_id, wait = commands("replace-a-disk", "Procedure")
-    (discard,) = commands("replace-a-disk", "Quarantined files")
+    status, write_id, wait = commands("repair-a-corrupt-server", "Replace a disk")
+    (discard,) = commands("repair-a-corrupt-server", "Quarantined files")
     ensemble = make_ensemble(separate_log=True)
     first, _, third = ensemble.servers
     nodes = write(third, "before")

@@ -477,7 +477,8 @@ impl KeeperKeys<'_> {
         if has_s3_snapshot {
             self.builder.warn(format!(
                 "{}: s3_snapshot has no effect: nothing is uploaded, so this ensemble has no \
-                 off-site backup until you set one up as in docs/operating/off-site-backups.md",
+                 off-site backup until you set one up as in \
+                 docs/operating/back-up-and-restore.md#keep-backups-off-site",
                 self.file.display()
             ));
         }
