@@ -371,7 +371,7 @@ fn recover_names_the_corruption_and_the_loss() {
 /// Imports files that tests/interop/capture_files.py captured from ZooKeeper.
 #[test]
 fn import_output_matches_the_guide() {
-    let guide = include_str!("../docs/operating/migrate-by-import.md");
+    let guide = include_str!("../docs/operating/migrate-from-zookeeper.md");
     let (options, rest) = guide
         .split_once("$ falconer import")
         .unwrap()

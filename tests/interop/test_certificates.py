@@ -191,7 +191,7 @@ def test_client_properties_can_skip_the_host_but_not_the_issuer(pki, both):
 
 
 CONSTRAINTS = servers.ROOT / "tests" / "tls" / "constraints"
-# ZooKeeper's and Falconer's verdicts. docs/reference/tls-formats.md lists the differences.
+# ZooKeeper's and Falconer's verdicts. docs/operating/tls.md lists the differences.
 CHAINS = {
     (True, True): "name-inside address-inside not-a-host outside-with-host outside-of-anchor server-only-issuer six-intermediates large",
     (False, False): "name-outside address-outside outside-with-address server-only-leaf false-intermediates false-and-large",

@@ -179,7 +179,7 @@ def test_a_failed_copy_leaves_no_file(make_server, tmp_path):
 
 def test_the_unit_that_the_manual_configures_serves_the_copy(make_server, tmp_path):
     """Runs steps 1 and 4 below `tmp_path`, and then the command of the unit."""
-    configure, _, _, install, _ = commands("migrate-clickhouse", "Move the cluster")[:5]
+    configure, _, _, install, _ = commands("clickhouse", "Migrate a cluster")[:5]
     old, new = make_server().start(), make_server()
     falconer("create", "/table", "--server", old.hosts)
     falconer("mirror", f"{old.hosts}/", "--to-backup", tmp_path / "tree.backup")

@@ -1,4 +1,4 @@
-"""Varies the procedure of migrate-clickhouse.md, from ZooKeeper to three servers with Keeper's configuration. See `drills`."""
+"""Varies the migration of clickhouse.md, from ZooKeeper to three servers with Keeper's configuration. See `drills`."""
 
 import re
 import shlex
@@ -15,7 +15,7 @@ from sites import KEEPER, KEEPER_MEMBER
 
 pytestmark = [*drills.MARKS, pytest.mark.skipif(not servers.CLASSPATH, reason="needs ZooKeeper: ZOOKEEPER_CLASSPATH")]
 
-_, COPY, _, INSTALL, VERIFY = (block.removeprefix("$ ") for block in commands("migrate-clickhouse", "Move the cluster")[:5])
+_, COPY, _, INSTALL, VERIFY = (block.removeprefix("$ ") for block in commands("clickhouse", "Migrate a cluster")[:5])
 COPY, VERIFY = COPY.splitlines()[0], VERIFY.splitlines()[0]
 STAND_INS = f'chown() {{ :; }}; runuser() {{ shift 4; {servers.BINARY} "$@"; }}; systemctl() {{ touch started; }}'
 

@@ -185,8 +185,8 @@ def test_the_guide_shows_what_is_seen(both, mirror):
     seen = running.stdout.readline() + running.stdout.readline()
     running.send_signal(signal.SIGINT)
     finished(running)
-    assert same_text(seen) == same_text(shown_below("docs/operating/migrate-by-mirror.md", command))
-    assert same_text(finished(mirror(*names, "--once"))[0]) == same_text(shown_below("docs/operating/migrate-by-mirror.md", f"{command} --once"))
+    assert same_text(seen) == same_text(shown_below("docs/operating/migrate-from-zookeeper.md", command))
+    assert same_text(finished(mirror(*names, "--once"))[0]) == same_text(shown_below("docs/operating/migrate-from-zookeeper.md", f"{command} --once"))
     end(client)
 
 

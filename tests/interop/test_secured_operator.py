@@ -88,7 +88,7 @@ def test_the_certificates_and_the_peer_secret_rotate(site):
     old_secret = site.file("zk1", "/etc/falconer/peer.secret").read_text()
     old_feed = follow_feed(site, "old").wait_for("progress")
     with without_downtime(site) as write:
-        for block in section(ROTATE, "Certificates and the CA"):
+        for block in section(ROTATE, "Replace the CA"):
             assert old_feed.child.poll() is None
             site.do(block)
             site.equip_application()
@@ -372,7 +372,7 @@ def assert_is_rolled_back(old):
 @SECURED
 def test_a_mirror_moves_an_application_in_and_back(site, old):
     def mirror(start):
-        command = printed("migrate-by-mirror", start).replace("zk1:2181", old.hosts)
+        command = printed("migrate-from-zookeeper", start).replace("zk1:2181", old.hosts)
         site.run("ops", re.sub(r"new1:\d+", "zk1:2281", command) + " --once")
 
     mirror("falconer mirror zk1")
@@ -384,7 +384,7 @@ def test_a_mirror_moves_an_application_in_and_back(site, old):
 @SECURED
 def test_an_exact_copy_is_restored_and_verified(site, old):
     def step(start):
-        command = printed("migrate-clickhouse", start).removesuffix("&&").replace("keeper_config.xml", "falconer.toml")
+        command = printed("clickhouse", start).removesuffix("&&").replace("keeper_config.xml", "falconer.toml")
         return command.replace("keeper1:9181", old.hosts).replace("falconer1:9181", "zk1:2281")
 
     empty_all(site)
@@ -400,13 +400,13 @@ def test_files_are_imported_and_exported(site, old):
     empty_all(site)
     procedures.kill_all(old)
     sources = " ".join(str(server.data_dir) for server in old.servers)
-    command = printed("migrate-by-import", "falconer import zoo.cfg --from").replace("zoo.cfg", CONFIG)
+    command = printed("migrate-from-zookeeper", "falconer import zoo.cfg --from").replace("zoo.cfg", CONFIG)
     for name in NAMES:
         site.run(name, command.replace("zk1 zk2 zk3", sources))
     change_migrated_item(site)
 
     stop_all(site)
-    export = re.sub(r"DIR(\d)", r"../zk\1/falconer", printed("roll-back-to-zookeeper", "falconer export"))
+    export = re.sub(r"DIR(\d)", r"../zk\1/falconer", printed("migrate-from-zookeeper", "falconer export"))
     for server in old.servers:
         (server.data_dir / "version-2").rename(server.home / "before-export")
         site.run("ops", export.replace("/var/lib/zookeeper", str(server.data_dir)))
