@@ -23,6 +23,9 @@ jobs:
       image: rust:1.95.0-bookworm
       # The tests use io_uring, network namespaces and loop devices.
       options: --privileged --init --volume /dev:/dev
+    env:
+      # These depend on the runner's kernel and on Docker's network.
+      FALCONER_WAIVE: linux-6.15,ipv6
     steps:
       - uses: actions/checkout@v5
         with:
@@ -39,4 +42,10 @@ jobs:
           apt-get -qq update
           apt-get -qq install -y --no-install-recommends btrfs-progs python3-pip python3-venv
           .ci/install faults
+      # Under cgroup v2, a cgroup with processes cannot pass the memory controller to its children.
+      - name: Allow memory limits
+        run: |
+          mkdir /sys/fs/cgroup/init
+          for pid in $(cat /sys/fs/cgroup/cgroup.procs); do echo "$pid" >/sys/fs/cgroup/init/cgroup.procs || true; done
+          echo +memory >/sys/fs/cgroup/cgroup.subtree_control
       - run: ${{ inputs.command }}

@@ -14,9 +14,10 @@ import pytest
 sys.path.insert(0, str(Path(__file__).parent))
 pytest.register_assert_rewrite("feed_consumer", "loadgen_runs", "procedures")
 
+import cgroups  # noqa: E402
 import ordering  # noqa: E402
+import prerequisites  # noqa: E402
 import servers  # noqa: E402
-import skips  # noqa: E402
 import tiers  # noqa: E402
 import wire  # noqa: E402
 
@@ -34,7 +35,7 @@ def pytest_configure(config):
     config.addinivalue_line("markers", "time_limit(seconds): how long this test may take, instead of 60 s")
     config.addinivalue_line("markers", "falconer_only(reason): not a statement about ZooKeeper; skipped on the oracle")
     config.pluginmanager.register(ordering)
-    config.pluginmanager.register(skips)
+    config.pluginmanager.register(prerequisites)
     # Servers inherit this.
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
@@ -107,6 +108,14 @@ def make_server(after_servers):
     yield make
     for server in made:
         server.remove()
+
+
+@pytest.fixture
+def memory_limit():
+    """A function that creates a cgroup with a limit in MiB, and returns the prefix that runs a command in it."""
+    prerequisites.require("memory-cgroup")
+    with contextlib.ExitStack() as groups:
+        yield lambda mib: groups.enter_context(cgroups.memory_cgroup(mib))
 
 
 @pytest.fixture

@@ -6,14 +6,13 @@ A fault is a context manager: entering it breaks the site, and leaving it applie
 
 import contextlib
 import itertools
-import os
 import shutil
 import subprocess
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 
-import pytest
+import prerequisites
 import servers
 import wire
 from on_call import SECRET, Site, delayed_log, frozen, killed, restart, wipe, write_secret
@@ -193,8 +192,7 @@ def full_tree(site):
 
 def use_own_disk(site):
     directory = site.servers[0].data_dir
-    if os.geteuid() != 0:
-        pytest.skip("needs root to mount a file system")
+    prerequisites.require("root")
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=4g", "tmpfs", directory], check=True)
     site.callback(subprocess.run, ["umount", "-l", directory], check=True)
     (directory / "myid").write_text("1")

@@ -12,14 +12,12 @@ import pytest
 def isolated(test):
     """Runs the test in a child pytest inside a new network namespace."""
 
-    @pytest.mark.may_skip("needs the privilege to create a network namespace")
+    @pytest.mark.needs("namespaces")
     @functools.wraps(test)
     def wrapper(**fixtures):
         if os.environ.get("IN_NETWORK_NAMESPACE"):
             return test(**fixtures)
         unshare = ["unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
-        if subprocess.run([*unshare, "true"], check=False).returncode != 0:
-            pytest.skip("cannot create a network namespace")
         name = os.environ["PYTEST_CURRENT_TEST"].split("::", 1)[1].removesuffix(" (call)")
         command = [*unshare, sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"{inspect.getfile(test)}::{name}"]
         done = subprocess.run(command, env={**os.environ, "IN_NETWORK_NAMESPACE": "1"}, capture_output=True, text=True, check=False)

@@ -9,6 +9,6 @@ import pytest
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     limits_s: Counter[Path] = Counter()
     for item in items:
-        if (marker := item.get_closest_marker("time_limit")) and not item.get_closest_marker("skipif"):
+        if marker := item.get_closest_marker("time_limit"):
             limits_s[item.path] += marker.args[0]
     items.sort(key=lambda item: -limits_s[item.path])

@@ -1,4 +1,4 @@
-"""The parts of kazoo and ClickHouse in soak.py, which describes the rounds and the output.
+"""The parts of kazoo and ClickHouse in test_soak.py, which describes the rounds and the output.
 
 soak_clients.py kazoo HOSTS OPTIONS_AS_JSON
 soak_clients.py clickhouse HOSTS DIRECTORY

@@ -3,7 +3,6 @@ that leads the application. Needs `.ci/install solr`, whose distribution also co
 """
 
 import json
-import os
 import subprocess
 import time
 import urllib.parse
@@ -14,16 +13,16 @@ import pytest
 import servers
 from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionLoss, NoNodeError
+from prerequisites import SOLR
 
-SOLR = Path(os.environ.get("SOLR_DIR", "/nonexistent"))
 SOLR_JARS = f"{SOLR}/server/solr-webapp/webapp/WEB-INF/lib/*:{SOLR}/server/lib/ext/*"
 KAFKA_JARS = f"{SOLR}/cross-dc-manager/lib/*:{SOLR}/modules/cross-dc/lib/*:{SOLR_JARS}"
 JAVA = ["java", "-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
 WAIT_S = 300
 
 pytestmark = [
-    pytest.mark.may_skip("runs in .ci/long applications"),
-    pytest.mark.skipif(not SOLR.exists(), reason="SOLR_DIR does not name a Solr distribution"),
+    pytest.mark.long_only(part="applications"),
+    pytest.mark.needs("solr"),
     pytest.mark.time_limit(1200),
 ]
 

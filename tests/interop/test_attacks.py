@@ -1,7 +1,7 @@
 """Nobody can hold up the others: whatever one client does, another one's small reads and writes go on, a newcomer is served, and
 the server's memory stays within its budgets. The attacks themselves are in attacks.py, and go through TLS, too.
 
-By default a few quick ones run. ATTACKS=all, as in `.ci/long attacks`, runs all of them. A request that is not answered within the socket's timeout
+.ci/run has a few quick ones. ATTACKS=all, as in `.ci/long attacks`, runs all of them. A request that is not answered within the socket's timeout
 fails a test; `benches/latencies attacks` compares how long the others take.
 """
 
@@ -15,7 +15,6 @@ import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
-import cgroups
 import pytest
 import servers
 import timing
@@ -24,8 +23,7 @@ from attacks import ATTACKS, LARGE_STEPS, TLS_ATTACKS
 from test_memory_pool import watch_megabyte
 from test_tls import tls_settings
 
-pytestmark = pytest.mark.falconer_only("ZooKeeper can be held up by most of these")
-memory_limit = cgroups.memory_limit
+pytestmark = [pytest.mark.also_in(part="attacks"), pytest.mark.falconer_only("ZooKeeper can be held up by most of these")]
 
 QUICK = ["checks_under_a_long_list", "reads_behind_a_write_that_makes_them_long", "removals_that_are_refused", "long_multis", "many_watches_at_once"]
 QUICK_WITH_TLS = ["reads_behind_a_write_that_makes_them_long", "requests_byte_by_byte", "a_flood_of_hellos", "half_a_handshake", "renegotiations", "lists_of_many_watches"]
@@ -91,8 +89,8 @@ def like_another_machine(attack, *args):
         return pool.submit(attack, *args).result()
 
 
-def named(names):
-    return pytest.mark.parametrize("attack", [attack for attack in CHOSEN if attack.__name__ in names], ids=lambda attack: attack.__name__)
+def named(names, among=CHOSEN):
+    return pytest.mark.parametrize("attack", [attack for attack in among if attack.__name__ in names], ids=lambda attack: attack.__name__)
 
 
 @pytest.mark.time_limit(180 if ALL else 90)
@@ -102,8 +100,9 @@ def test_nobody_holds_up_the_others(attacked, attack, way):
     check_attack(attack, way, attacked, port, port)
 
 
-@pytest.mark.time_limit(180 if ALL else 90)
-@named(ADDING_UP)
+@pytest.mark.long_only(part="attacks")
+@pytest.mark.time_limit(180)
+@named(ADDING_UP, ATTACKS)
 def test_the_writes_of_many_shards_do_not_add_up(attack):
     server = servers.Server(settings=SETTINGS, flags=["--shards", "16"]).start()
     try:
@@ -112,8 +111,9 @@ def test_the_writes_of_many_shards_do_not_add_up(attack):
         server.remove()
 
 
-@pytest.mark.time_limit(180 if ALL else 90)
-@named(IN_AN_ENSEMBLE if ALL else [])
+@pytest.mark.long_only(part="attacks")
+@pytest.mark.time_limit(180)
+@named(IN_AN_ENSEMBLE, ATTACKS)
 def test_nobody_holds_up_the_clients_of_another_server(attack):
     ensemble = servers.Ensemble(3, {**servers.QUICK, **SETTINGS})
     try:
@@ -124,10 +124,10 @@ def test_nobody_holds_up_the_clients_of_another_server(attack):
         ensemble.remove()
 
 
-@pytest.mark.may_skip("needs root")
+@pytest.mark.long_only(part="attacks")
 @pytest.mark.time_limit(180)
 @pytest.mark.parametrize("way", ["port", "secure"])
-@named(GREEDY if ALL else [])
+@named(GREEDY, ATTACKS)
 def test_the_others_are_served_while_memory_is_short(memory_limit, make_server, attack, way):
     limit_mib = 256
     server = make_server(tls_settings(**SETTINGS, maxSessionTimeout=600_000), prefix=memory_limit(limit_mib)).start()

@@ -11,7 +11,7 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import KazooException
 from kazoo.security import ACL, Id, make_digest_acl
 
-pytestmark = pytest.mark.skipif(servers.ORACLE or not servers.CLASSPATH, reason="needs a ZooKeeper beside Falconer: ZOOKEEPER_CLASSPATH")
+pytestmark = [pytest.mark.falconer_only("runs a ZooKeeper beside Falconer"), pytest.mark.needs("zookeeper")]
 SETTINGS = {"tickTime": 500, "maxClientCnxns": 0, "4lw.commands.whitelist": "*"}
 FIELDS = re.compile(r"\b(INFO|ERROR) .*?((?:session|user)=.*)")
 

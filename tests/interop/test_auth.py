@@ -5,7 +5,6 @@ zoo.cfg, which ZooKeeper takes from the JVM's command line.
 
 import contextlib
 import queue
-import shutil
 import subprocess
 import urllib.error
 import urllib.request
@@ -181,7 +180,7 @@ def test_clients_of_another_ensemble_are_turned_away(make_server):
 
 
 @pytest.mark.time_limit(150)
-@pytest.mark.skipif(not shutil.which("java"), reason="there is no Java")
+@pytest.mark.needs("jdk")
 def test_java(server):
     """Apache's client with a login configuration of its own."""
     from test_java import class_path
@@ -199,7 +198,7 @@ def test_java(server):
 
 
 @pytest.mark.time_limit(90)
-@pytest.mark.skipif(not servers.CLASSPATH, reason="needs a ZooKeeper beside Falconer: ZOOKEEPER_CLASSPATH")
+@pytest.mark.needs("zookeeper")
 def test_lists_made_on_zookeeper_mean_the_same(make_server):
     """Both servers have the same certificates and users, and the data directory goes from one to the other."""
     java = ["-Dzookeeper.authProvider.1=org.apache.zookeeper.server.auth.SASLAuthenticationProvider", "-Dzookeeper.fips-mode=false"]

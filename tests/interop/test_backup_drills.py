@@ -18,7 +18,7 @@ from procedures import commands, refusal, run_on, shell
 from test_backup_sites import TOOLS, UPLOAD, issue
 
 pytestmark = drills.MARKS
-needs_rclone = pytest.mark.skipif(not shutil.which("rclone", path=TOOLS), reason="needs .ci/install rclone")
+needs_rclone = pytest.mark.needs("rclone")
 
 SET_UP, FIRST_CHECK = (block.text for block in path_examples.blocks("docs/operating/set-up-backups.md")[:2])
 ENVIRONMENT, ENABLE = SET_UP.split("<<END\n")[1].split("END\n")

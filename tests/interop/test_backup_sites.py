@@ -11,14 +11,16 @@ import subprocess
 import threading
 import time
 
+import prerequisites
 import pytest
 import servers
+import tiers
 import wire
 from copies import Follower, falconer, start, with_admin_port
 
 pytestmark = [pytest.mark.falconer_only("ZooKeeper has no continuous backup"), pytest.mark.time_limit(240)]
 UPLOAD = servers.ROOT / "packaging/helm/falconer/files/upload.sh"
-TOOLS = os.environ.get("OBJECT_STORE_TOOLS", str(servers.ROOT / "target/object-store/bin"))
+TOOLS = prerequisites.OBJECT_STORE_TOOLS
 MINIO = servers.ROOT / "target/minio/bin/minio"
 
 
@@ -84,8 +86,7 @@ def s3(tmp_path):
 
     `rclone serve s3` cannot stand in for S3: it deletes an object if the upload that replaces it is interrupted.
     """
-    if not MINIO.exists() or not shutil.which("rclone", path=TOOLS):
-        pytest.skip("needs .ci/install rclone minio")
+    prerequisites.require("rclone", "minio")
     address = f"127.0.0.1:{servers.free_port()}"
     environment = {"PATH": f"{TOOLS}:{os.environ['PATH']}", "HOME": str(tmp_path)}
     settings = {"MINIO_ROOT_USER": "test-key", "MINIO_ROOT_PASSWORD": "test-secret", "MINIO_UPDATE": "off", "MINIO_BROWSER": "off"}
@@ -101,7 +102,7 @@ def s3(tmp_path):
             store.kill()
 
 
-@pytest.mark.may_skip
+@tiers.UPLOADS
 def test_an_interrupted_upload_leaves_a_restorable_copy(make_server, s3, tmp_path):
     server, stop = start(with_admin_port(make_server)), threading.Event()
     session, remote = wire.open_session(server.port), "s3:my-bucket/falconer"
@@ -161,7 +162,7 @@ def test_an_interrupted_upload_leaves_a_restorable_copy(make_server, s3, tmp_pat
     } - {"lock"}
 
 
-@pytest.mark.may_skip
+@tiers.UPLOADS
 def test_an_upload_killed_within_a_file_keeps_the_previous_version(make_server, s3, tmp_path):
     server = start(with_admin_port(make_server))
     remote = "s3:my-bucket/falconer"

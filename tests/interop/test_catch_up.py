@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 
+import prerequisites
 import pytest
 import servers
 import tiers
@@ -19,7 +20,8 @@ from slow_links import SlowEnsemble, Speed
 pytestmark = pytest.mark.falconer_only("its own files and peer protocol")
 
 NODE_BYTES = 500_000
-OLD_BINARY = os.environ.get("FALCONER_OTHER_BIN")
+OLD_BINARY = prerequisites.release_binary("0.3.0")
+WITH_OLD_RELEASE = [tiers.UPGRADE, pytest.mark.needs("release-0.3.0")]
 
 
 @pytest.fixture
@@ -40,8 +42,7 @@ def create_nodes(client, count, data):
 
 
 def mount_tmpfs(stack, directory, size_mb):
-    if os.geteuid() != 0 or subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size_mb * 10**6}", "tmpfs", directory]).returncode:
-        pytest.skip("cannot mount a small file system")
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size_mb * 10**6}", "tmpfs", directory], check=True)
     stack.callback(subprocess.run, ["umount", "-l", directory], check=True)
 
 
@@ -52,7 +53,7 @@ def leave_free(directory, free_bytes):
 
 
 @pytest.mark.time_limit(180)
-@pytest.mark.may_skip("needs the privilege to mount")
+@pytest.mark.needs("root")
 @tiers.RECOVERY
 def test_a_stopped_follower_does_not_fill_the_small_disks_of_the_others(stack):
     ensemble = servers.Ensemble(3, servers.QUICK | {"syncLimit": 40})
@@ -73,7 +74,7 @@ def test_a_stopped_follower_does_not_fill_the_small_disks_of_the_others(stack):
 
 
 @pytest.mark.time_limit(180)
-@pytest.mark.may_skip("needs the privilege to mount")
+@pytest.mark.needs("root")
 def test_a_follower_without_space_for_a_snapshot_backs_off(stack, make_server):
     data = os.urandom(NODE_BYTES)
     ensemble = restored_ensemble(stack, make_server, data)
@@ -122,7 +123,7 @@ def test_a_follower_deletes_its_old_snapshots_for_that_of_the_leader(stack, writ
     assert not old & snapshots_of_5_mb(short)
 
 
-@pytest.mark.may_skip("needs the privilege to mount")
+@pytest.mark.needs("root")
 def test_a_nearly_full_disk_gets_the_space_of_a_deleted_snapshot_at_once(stack, make_server):
     server = make_server(servers.QUICK | {"snapCount": 20})
     server.data_dir.mkdir()
@@ -164,11 +165,8 @@ def run_old_release(server):
 
 
 @pytest.mark.time_limit(120)
-@pytest.mark.may_skip("the cases with an older release belong to .ci/long")
-@pytest.mark.parametrize("old", [None, "sender", "receiver"])
+@pytest.mark.parametrize("old", [None, *(pytest.param(old, marks=WITH_OLD_RELEASE) for old in ["sender", "receiver"])])
 def test_a_snapshot_transfer_resumes_after_a_broken_link(stack, make_server, old):
-    if old and not OLD_BINARY:
-        pytest.skip("needs FALCONER_OTHER_BIN")
     data = os.urandom(NODE_BYTES)
     ensemble = restored_ensemble(stack, make_server, data)
     for server in ensemble.servers if old == "sender" else []:

@@ -10,7 +10,8 @@ from copies import falconer
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(servers.ORACLE or not servers.CLASSPATH, reason="needs a ZooKeeper beside Falconer: ZOOKEEPER_CLASSPATH"),
+    pytest.mark.falconer_only("runs a ZooKeeper beside Falconer"),
+    pytest.mark.needs("zookeeper"),
     pytest.mark.time_limit(180),
 ]
 EC, RSA = "EC -pkeyopt ec_paramgen_curve:P-256", "RSA -pkeyopt rsa_keygen_bits:"

@@ -42,13 +42,9 @@ from feed_consumer import (
 from test_java import COMPILE_LIMIT_S, SOURCES, class_path
 from wire import i32, string
 
-pytestmark = pytest.mark.falconer_only("ZooKeeper has no change feed")
+pytestmark = [pytest.mark.also_in(part="feed"), pytest.mark.falconer_only("ZooKeeper has no change feed")]
 # Kills in each test of an ensemble. `.ci/long feed` raises it.
 KILLS = int(os.environ.get("FEED_KILLS", "3"))
-
-
-def slow(test):
-    return pytest.mark.may_skip("belongs to .ci/long")(pytest.mark.skipif("FEED_KILLS" not in os.environ, reason="set FEED_KILLS")(test))
 
 
 def test_every_kind_of_change_is_the_same_live_and_after_a_restart(make_server):
@@ -173,7 +169,7 @@ def test_a_slow_consumer_holds_no_memory_and_misses_nothing(make_server):
     assert metric(server, "feed_rebuilds") == 0
 
 
-@slow
+@pytest.mark.long_only(part="feed")
 @pytest.mark.time_limit(300)
 @pytest.mark.parametrize("retention_s", [0, 3600])
 def test_retention_decides_whether_a_position_is_too_old(make_server, retention_s):
@@ -329,7 +325,7 @@ def test_a_consumer_gets_every_change_once_across_kills_and_elections():
             assert paths + [change.path for group in rest for change in group.changes] == created
 
 
-@slow
+@pytest.mark.long_only(part="feed")
 @pytest.mark.time_limit(120 + 10 * KILLS)
 def test_the_stock_java_client_misses_nothing_and_curator_cache_stays_exact(tmp_path):
     jars = class_path()

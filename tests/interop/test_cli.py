@@ -7,7 +7,6 @@ import os
 import pty
 import re
 import select
-import shutil
 import signal
 import subprocess
 import time
@@ -19,10 +18,8 @@ from pages import examples
 from path_examples import blocks, commands
 from wire import eventually
 
-APACHE = servers.CLASSPATH and shutil.which("java")
 
-
-@pytest.fixture(scope="module", params=["falconer", pytest.param("zookeeper", marks=pytest.mark.skipif(not APACHE, reason="no ZooKeeper"))])
+@pytest.fixture(scope="module", params=["falconer", pytest.param("zookeeper", marks=pytest.mark.needs("zookeeper"))])
 def cli(request, tmp_path_factory):
     """A server of the kind, and a function that runs a line of shell with `falconer` talking to it."""
     server = servers.Server(settings={"tickTime": 500, "4lw.commands.whitelist": "*"}, apache=request.param == "zookeeper").start()

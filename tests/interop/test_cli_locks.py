@@ -3,12 +3,12 @@
 import os
 import pty
 import select
-import shutil
 import signal
 import subprocess
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
+import prerequisites
 import pytest
 from sessions import end, kazoo_client
 from test_cli import Cli
@@ -68,8 +68,7 @@ def other(request, server, kazoo):
     if request.param == "kazoo":
         yield KazooContender(kazoo)
         return
-    if not shutil.which("javac"):
-        pytest.skip("there is no JDK (Debian: default-jdk-headless)")
+    prerequisites.require("jdk")
     command = ["java", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp", class_path(), SOURCES / "CuratorContender.java", server.hosts]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as process:
         yield CuratorContender(process)

@@ -3,9 +3,9 @@
 import json
 import os
 import pty
-import shutil
 import subprocess
 
+import prerequisites
 import pytest
 import servers
 from kazoo.security import make_acl, make_digest_acl
@@ -141,8 +141,8 @@ WORDS = {
 
 @pytest.mark.parametrize("shell", ["falconer", "zkCli"])
 def test_the_shell_splits_words_as_zkcli_does(cli, kazoo, server, base, shell):
-    if shell == "zkCli" and not shutil.which("java"):
-        pytest.skip("there is no Java")
+    if shell == "zkCli":
+        prerequisites.require("jdk")
     (cli.folder / "script").write_text("".join(f"create {base}/{number} {word}\n" for number, word in enumerate(WORDS)) + "quit\n")
     zkcli = f"java -XX:TieredStopAtLevel=1 -cp '{class_path()}' org.apache.zookeeper.ZooKeeperMain -server {server.hosts}"
     cli.start(f"{zkcli if shell == 'zkCli' else 'falconer shell'} < script", stdout=subprocess.DEVNULL).wait(50)

@@ -2,7 +2,6 @@
 ClickHouse server, which is creating and dropping replicas. Needs `.ci/install clickhouse`.
 """
 
-import importlib.util
 import subprocess
 import sys
 
@@ -10,8 +9,8 @@ import pytest
 
 pytestmark = [
     pytest.mark.falconer_only("KeeperMap needs operations of ClickHouse Keeper"),
-    pytest.mark.may_skip("runs in .ci/long clickhouse"),
-    pytest.mark.skipif(importlib.util.find_spec("chdb") is None, reason="chdb-core is not installed: .ci/install clickhouse"),
+    pytest.mark.long_only(part="clickhouse"),
+    pytest.mark.needs("clickhouse"),
 ]
 
 CONFIG = """<clickhouse>

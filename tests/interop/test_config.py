@@ -10,6 +10,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
+import prerequisites
 import pytest
 import servers
 import timing
@@ -202,13 +203,16 @@ def test_a_directory_in_use_names_the_process(make_server):
 
 
 @pytest.fixture
-def as_nobody(after_servers):
+def as_nobody(after_servers, monkeypatch):
     """The words before a command that make it run as nobody, and a folder of nobody's."""
-    if os.geteuid() != 0 or not shutil.which("setpriv"):
-        pytest.skip("needs root and setpriv to run the server as somebody else")
+    prerequisites.require("root")
     prefix = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"]
     if not servers.ORACLE and subprocess.run([*prefix, "test", "-x", servers.BINARY]).returncode != 0:
-        pytest.skip(f"nobody may not run {servers.BINARY}")
+        # The checkout is in a private directory.
+        public = Path(after_servers.enter_context(tempfile.TemporaryDirectory(prefix="falconer-binary-")))
+        public.chmod(0o755)
+        monkeypatch.setattr(servers, "BINARY", Path(shutil.copy(servers.BINARY, public)))
+        servers.BINARY.chmod(0o755)
     home = Path(tempfile.mkdtemp(prefix="falconer-nobody-"))
     os.chown(home, 65534, 65534)
     after_servers.callback(shutil.rmtree, home)
@@ -216,7 +220,6 @@ def as_nobody(after_servers):
 
 
 @ordinary_wording
-@pytest.mark.may_skip("needs root")
 def test_root_is_not_needed(make_server, as_nobody):
     prefix, home = as_nobody
     server = make_server(None, data_dir=home, prefix=prefix).start()
@@ -224,7 +227,6 @@ def test_root_is_not_needed(make_server, as_nobody):
 
 
 @ordinary_wording
-@pytest.mark.may_skip("needs root")
 def test_a_directory_without_permission_is_named(make_server, as_nobody):
     prefix, home = as_nobody
     os.chown(home, 0, 0)

@@ -1,5 +1,5 @@
 """The console in a real browser: every page is opened and clicked through, at three sizes, light and dark. Needs Debian's
-chromium and chromium-driver and the package selenium; without them it is skipped. CONSOLE_PICTURES names a folder for
+chromium and chromium-driver and the package selenium; without them it fails. CONSOLE_PICTURES names a folder for
 screenshots.
 """
 
@@ -19,10 +19,9 @@ from selenium.webdriver.common.keys import Keys  # noqa: E402
 from selenium.webdriver.support.ui import WebDriverWait  # noqa: E402
 
 pytestmark = [
-    pytest.mark.long_only,
+    pytest.mark.long_only(part="console"),
     pytest.mark.falconer_only("ZooKeeper has no console"),
-    pytest.mark.may_skip("runs in .ci/long console"),
-    pytest.mark.skipif(not shutil.which("chromium") or not shutil.which("chromedriver"), reason="no chromium"),
+    pytest.mark.needs("chromium"),
     pytest.mark.time_limit(120),
 ]
 SIZES = {"desk": (1360, 900), "tablet": (820, 1100), "phone": (390, 844)}

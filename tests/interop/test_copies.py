@@ -2,9 +2,9 @@
 
 import codecs
 import json
-import shutil
 import subprocess
 
+import prerequisites
 import pytest
 import servers
 import wire
@@ -24,8 +24,8 @@ def source():
 
 @pytest.fixture(scope="module", params=["falconer", "zookeeper"])
 def target(request):
-    if request.param == "zookeeper" and not (servers.CLASSPATH and shutil.which("java")):
-        pytest.skip("needs ZooKeeper: ZOOKEEPER_CLASSPATH")
+    if request.param == "zookeeper":
+        prerequisites.require("zookeeper")
     server = servers.Server(settings=SETTINGS, apache=request.param == "zookeeper").start()
     yield server
     server.remove()

@@ -5,11 +5,9 @@ kind of watch must have been seen.
 """
 
 import os
-import shutil
 
 import differential
 import pytest
-import servers
 
 SEED = os.environ.get("DIFFERENTIAL_SEED", "1")
 SECONDS = float(os.environ.get("DIFFERENTIAL_SECONDS", "0"))
@@ -18,12 +16,10 @@ SEQUENCES = 0 if SECONDS else int(os.environ.get("DIFFERENTIAL_SEQUENCES", "60")
 
 
 @pytest.mark.falconer_only("it starts both kinds of server itself")
+@pytest.mark.also_in(part="interop")
+@pytest.mark.needs("zookeeper")
 @pytest.mark.time_limit(int(SECONDS) + 900)
 def test_both_servers_answer_alike():
-    if not servers.CLASSPATH:
-        pytest.skip("nothing to compare with: ZOOKEEPER_CLASSPATH names no folder of ZooKeeper's jars (.ci/fetch-zookeeper)")
-    if not shutil.which("java"):
-        pytest.skip("nothing to run ZooKeeper with: there is no java (Debian: default-jre-headless)")
     reports, coverage, played = differential.explore(SEED, SECONDS, SEQUENCES)
     print(coverage.table())
     print(f"{played} steps with seed {SEED}, {len(reports)} disagreements")

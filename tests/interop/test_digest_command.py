@@ -2,7 +2,6 @@
 
 import os
 import pty
-import shutil
 import subprocess
 import termios
 
@@ -38,7 +37,7 @@ def test_the_line_ending_is_not_part_of_the_password(password):
     assert digest("super", "--toml", password=password).stdout == f'super_digest = "{SUPER_SECRET}"\n'
 
 
-@pytest.mark.skipif(not (servers.CLASSPATH and shutil.which("java")), reason="needs ZooKeeper: ZOOKEEPER_CLASSPATH")
+@pytest.mark.needs("zookeeper")
 @pytest.mark.parametrize("algorithm", ["SHA1", "SHA3-256"])
 def test_zookeeper_accepts_the_line(make_server, algorithm):
     key, _, value = digest("root", "--algorithm", algorithm, password=" a:b \n").stdout.strip().partition("=")

@@ -9,6 +9,7 @@ import tempfile
 import time
 from pathlib import Path
 
+import prerequisites
 import pytest
 import wire
 from wire import *  # noqa: F403
@@ -25,13 +26,10 @@ NODES_MAX = 2 * DISK_MIB
 @pytest.fixture
 def small_disk(after_servers):
     """A file system of its own, of DISK_MIB."""
-    if os.geteuid() != 0:
-        pytest.skip("needs root to mount a small file system")
+    prerequisites.require("root")
     point = Path(tempfile.mkdtemp(prefix="falconer-small-disk-"))
     after_servers.callback(point.rmdir)
-    mounted = subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m", "tmpfs", point], capture_output=True, text=True)
-    if mounted.returncode != 0:
-        pytest.skip(f"cannot mount a small file system here: {mounted.stderr.strip()}")
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m", "tmpfs", point], check=True)
     after_servers.callback(subprocess.run, ["umount", "-l", point], check=True)
     return point
 
@@ -58,7 +56,6 @@ def fill(client):
 
 
 @pytest.mark.time_limit(90)
-@pytest.mark.may_skip("needs the privilege to mount")
 def test_a_full_disk_refuses_growth_and_recovers(make_server, small_disk):
     server = make_server(data_dir=small_disk / "data").start()
     client = wire.open_session(server.port)

@@ -9,6 +9,7 @@ import subprocess
 import threading
 import time
 
+import prerequisites
 import pytest
 import servers
 import timing
@@ -444,8 +445,7 @@ def test_the_last_server_is_read():
 
 @pytest.mark.time_limit(1200)
 def test_curators_mutex_has_one_holder_while_leaders_die(ensemble):
-    if not (shutil.which("javac") and shutil.which("java")):
-        pytest.skip("there is no JDK (Debian: default-jdk-headless)")
+    prerequisites.require("jdk")
     jars = class_path()
     classes = ensemble.home / "classes"
     sources = [str(file) for file in SOURCES.glob("*.java")]

@@ -9,8 +9,10 @@ import subprocess
 import time
 from pathlib import Path
 
+import prerequisites
 import pytest
 import servers
+import tiers
 import wire
 from feed_consumer import (
     ANN,
@@ -32,7 +34,7 @@ from test_disk import DISK_MIB, MIB, small_disk, take_all_room  # noqa: F401
 
 pytestmark = [pytest.mark.slow, pytest.mark.falconer_only("ZooKeeper has no change feed")]
 
-RELEASE = os.environ.get("FALCONER_0_2_0_BIN")
+RELEASE = prerequisites.release_binary("0.2.0")
 SNAPSHOT_STALLED = 5
 REMOVE_RECURSIVE = 503
 MEGABYTE = bytes(1_000_000)
@@ -222,7 +224,6 @@ def test_a_paused_snapshot_ends_when_its_version_of_the_tree_takes_too_much_memo
 
 
 @pytest.mark.time_limit(120)
-@pytest.mark.may_skip("needs the privilege to mount")
 @pytest.mark.parametrize("is_recorded", [False, True])
 def test_a_history_larger_than_the_disk_does_not_fill_it(make_server, small_disk, is_recorded):  # noqa: F811
     server = make_server(SETTINGS, data_dir=small_disk / "data").start()
@@ -238,7 +239,6 @@ def test_a_history_larger_than_the_disk_does_not_fill_it(make_server, small_disk
     assert "No space left" not in server.log()
 
 
-@pytest.mark.may_skip("needs the privilege to mount")
 def test_on_a_full_disk_the_files_give_way_and_live_consumers_continue(make_server, small_disk):  # noqa: F811
     server = make_server({**SETTINGS, "feed.buffer_mb": 1}, data_dir=small_disk / "data").start()
     client, live = connect(server.port), Consumer(server.port, "/a").reach()
@@ -292,8 +292,8 @@ def test_pings_and_writes_are_answered_while_a_replay_waits_for_the_disk(make_se
 
 
 @pytest.mark.time_limit(240)
-@pytest.mark.may_skip("belongs to .ci/long")
-@pytest.mark.skipif(not RELEASE, reason="set FALCONER_0_2_0_BIN")
+@tiers.UPGRADE
+@pytest.mark.needs("release-0.2.0")
 def test_positions_stay_valid_on_every_member_during_an_upgrade_and_back():
     ensemble = servers.Ensemble(3, {**SETTINGS, "replication.election_timeout_ms": 2000})
 

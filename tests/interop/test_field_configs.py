@@ -153,12 +153,8 @@ def test_required_sasl_without_users_rejects_every_client(make_server):
     assert servers.ORACLE or ("has no section Server" in server.log() and "no client can authenticate by sasl" in server.log())
 
 
-@pytest.mark.may_skip("needs IPv6")
+@pytest.mark.needs("ipv6")
 def test_all_addresses_means_both_families(make_server):
-    try:
-        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
-    except OSError:
-        pytest.skip("there is no IPv6 loopback address")
     server = make_server({"tickTime": 2000, "admin.enableServer": "false", "4lw.commands.whitelist": "*"}).start()
     with socket.create_connection(("::1", server.port), timeout=10) as connection:
         connection.sendall(b"ruok")

@@ -14,7 +14,8 @@ from sessions import end, kazoo_client
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(servers.ORACLE or not servers.CLASSPATH, reason="needs a ZooKeeper beside Falconer: ZOOKEEPER_CLASSPATH"),
+    pytest.mark.falconer_only("runs a ZooKeeper beside Falconer"),
+    pytest.mark.needs("zookeeper"),
 ]
 
 SETTINGS = {"tickTime": 2000, "maxClientCnxns": 0, "extendedTypesEnabled": "true", "4lw.commands.whitelist": "*"}

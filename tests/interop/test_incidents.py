@@ -6,7 +6,6 @@ The rules' `for` durations are divided by INCIDENT_SPEEDUP, and added back to co
 import json
 import os
 import re
-import shutil
 import subprocess
 import time
 from datetime import datetime
@@ -26,7 +25,7 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.time_limit(1200),
     pytest.mark.falconer_only("the rules use Falconer's own metrics"),
-    pytest.mark.skipif(shutil.which("prometheus") is None, reason="needs Prometheus, see .ci/install"),
+    pytest.mark.needs("prometheus"),
 ]
 
 SPEEDUP = int(os.environ.get("INCIDENT_SPEEDUP", "15"))
@@ -75,7 +74,6 @@ def client_works(site):
     return True
 
 
-@pytest.mark.may_skip("filling a disk needs root")
 @pytest.mark.parametrize("name", INCIDENTS, ids=lambda name: name.replace(" ", "_"))
 def test_an_incident_alerts_is_explained_and_ends_with_its_remedy(name):
     check(INCIDENTS[name])

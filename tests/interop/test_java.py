@@ -4,10 +4,10 @@ Refuses to skip for anything but a missing JDK.
 """
 
 import re
-import shutil
 import subprocess
 from pathlib import Path
 
+import prerequisites
 import pytest
 import servers
 
@@ -34,8 +34,7 @@ def class_path():
 @pytest.fixture(scope="module")
 def results():
     """What every check said: its name and `ok` or why it failed."""
-    if not (shutil.which("javac") and shutil.which("java")):
-        pytest.skip("there is no JDK (Debian: default-jdk-headless)")
+    prerequisites.require("jdk")
     jars = class_path()
     server = servers.Server(settings=SETTINGS)
     try:

@@ -1,7 +1,6 @@
 """Falconer in place of ClickHouse Keeper, with raw clients. `test_keeper_client.py` uses ClickHouse's own."""
 
 import json
-import shutil
 import ssl
 import subprocess
 
@@ -127,7 +126,7 @@ def test_probes_commands_and_metrics(replicas):
 
 
 @pytest.mark.time_limit(90)
-@pytest.mark.skipif(not shutil.which("java"), reason="there is no Java")
+@pytest.mark.needs("jdk")
 def test_the_announced_persistent_watches_and_ttl_nodes_work_with_zkcli(replicas):
     server = replicas.add(more="falconer: {container: {check_interval_ms: 100}}").start()
     assert server.fields(b"ftfl").items() >= {("create_ttl", "1"), ("persistent_watches", "1")}

@@ -1,7 +1,6 @@
 """A real Prometheus evaluates the conditions that the Keeper alerts of Altinity's operator watch, while real servers suffer each fault."""
 
 import resource
-import shutil
 
 import pytest
 import wire
@@ -15,7 +14,7 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.time_limit(300),
     pytest.mark.falconer_only("ZooKeeper lacks Keeper's metrics"),
-    pytest.mark.skipif(shutil.which("prometheus") is None, reason="needs Prometheus, see .ci/install"),
+    pytest.mark.needs("prometheus"),
 ]
 
 GAUGE = "ClickHouseAsyncMetrics_Keeper"

@@ -1,7 +1,6 @@
 """ClickHouse's own Keeper client, from chdb, against servers with Keeper's configuration. Needs `.ci/install clickhouse`."""
 
 import contextlib
-import importlib.util
 import socket
 import subprocess
 import sys
@@ -17,8 +16,7 @@ from recordings import recording
 pytestmark = [
     pytest.mark.long_only(part="clickhouse"),
     pytest.mark.falconer_only("ClickHouse needs operations of Keeper"),
-    pytest.mark.may_skip("runs in .ci/long clickhouse"),
-    pytest.mark.skipif(importlib.util.find_spec("chdb") is None, reason="chdb-core is not installed: .ci/install clickhouse"),
+    pytest.mark.needs("clickhouse"),
     pytest.mark.time_limit(600),
 ]
 

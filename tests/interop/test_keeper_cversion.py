@@ -5,6 +5,7 @@ import struct
 import keeper
 import pytest
 import servers
+import tiers
 import wire
 from copies import Follower, falconer, start, with_admin_port
 from sessions import end, kazoo_client
@@ -117,8 +118,8 @@ def test_copies_keep_the_count_and_the_true_sequence_counter(replicas, make_serv
 
 
 @pytest.mark.time_limit(180)
-@pytest.mark.may_skip("belongs to .ci/long")
-@pytest.mark.skipif(not OLD_BINARY, reason="needs FALCONER_OTHER_BIN")
+@tiers.UPGRADE
+@pytest.mark.needs("release-0.3.0")
 def test_counting_and_priorities_wait_for_the_upgrade():
     sites = Sites("keeper", priorities={1: 5, 2: 0}, ids=MAIN)
     for server in sites.servers.values():
@@ -143,8 +144,8 @@ def test_counting_and_priorities_wait_for_the_upgrade():
         assert len({cversion(sites[number]) for number in MAIN}) == 1
 
 
-@pytest.mark.may_skip("belongs to .ci/long")
-@pytest.mark.skipif(not OLD_BINARY, reason="needs FALCONER_OTHER_BIN")
+@tiers.UPGRADE
+@pytest.mark.needs("release-0.3.0")
 @pytest.mark.time_limit(120)
 def test_a_backup_that_is_upgraded_first_continues_through_the_new_format(make_server, tmp_path, monkeypatch):
     server = with_admin_port(make_server, {"keeper.enabled": "true"})
@@ -170,8 +171,8 @@ def test_a_backup_that_is_upgraded_first_continues_through_the_new_format(make_s
     assert cversion(restored) == cversion(server) > 3
 
 
-@pytest.mark.may_skip("belongs to .ci/long")
-@pytest.mark.skipif(not OLD_BINARY, reason="needs FALCONER_OTHER_BIN")
+@tiers.UPGRADE
+@pytest.mark.needs("release-0.3.0")
 @pytest.mark.time_limit(120)
 def test_a_backup_that_is_upgraded_too_late_continues_in_its_directory(make_server, tmp_path, monkeypatch):
     server = with_admin_port(make_server, {"keeper.enabled": "true"})

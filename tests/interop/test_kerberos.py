@@ -4,7 +4,6 @@ in access control lists become of principals. True for ZooKeeper, too.
 
 import base64
 import os
-import shutil
 import subprocess
 
 import kdc
@@ -18,8 +17,7 @@ from kazoo.security import ACL, Id
 from test_auth import FAILED, REQUIRED, authentication_fails, by_sasl, sasl, started, stopped
 from test_secured_clients import c_client, needs_c
 
-kerberos = pytest.importorskip("kerberos", exc_type=ImportError, reason="there is no Python module for Kerberos: .ci/install kerberos")
-pytestmark = pytest.mark.skipif(bool(kdc.missing()), reason=f"not installed: {kdc.missing()}; .ci/install kerberos")
+pytestmark = pytest.mark.needs("kerberos")
 ALICE = f"alice@{kdc.REALM}"
 SERVICE = "zookeeper/localhost"
 NO_AUTH = -102
@@ -107,6 +105,8 @@ def test_users_in_lists(server, log_in):
 def first_token(realm, monkeypatch, user="alice", service="zookeeper@localhost"):
     """What a client says first."""
     monkeypatch.setenv("KRB5CCNAME", realm.users[user]["KRB5CCNAME"])
+    import kerberos
+
     _, context = kerberos.authGSSClientInit(service)
     kerberos.authGSSClientStep(context, "")
     return base64.b64decode(kerberos.authGSSClientResponse(context))
@@ -161,7 +161,7 @@ def test_who_has_no_name_is_refused(make_server, realm, log_in, caplog):
 
 
 @pytest.mark.time_limit(150)
-@pytest.mark.skipif(not shutil.which("java"), reason="there is no Java")
+@pytest.mark.needs("jdk")
 def test_java(server, realm, log_in):
     """Apache's client wants no proof of the server's, and says other tokens than kazoo."""
     from test_java import class_path

@@ -1,6 +1,5 @@
 """Thread placement on fake topologies, limits with many shards, and how the kernel accounts for an idle server."""
 
-import os
 import pathlib
 import subprocess
 import time
@@ -143,8 +142,9 @@ def test_client_limits_do_not_depend_on_the_shards(make_server, shards):
     client.close()
 
 
-@pytest.mark.may_skip("depends on the kernel")
-@pytest.mark.skipif([int(part) for part in os.uname().release.split(".")[:2]] < [6, 15], reason="needs IORING_ENTER_NO_IOWAIT")
+# For IORING_ENTER_NO_IOWAIT.
+@pytest.mark.needs("linux-6.15")
+@pytest.mark.also_in(part="resources")
 def test_an_idle_server_is_not_waiting_for_io(make_server):
     def tasks_in_io_wait():
         return next(int(line.split()[1]) for line in pathlib.Path("/proc/stat").read_text().splitlines() if "procs_blocked" in line)

@@ -7,6 +7,7 @@ import socket
 import time
 from pathlib import Path
 
+import prerequisites
 import pytest
 import servers
 import tiers
@@ -110,8 +111,8 @@ def test_large_nodes_cause_no_election_and_reach_a_server_that_was_down():
         ensemble.remove()
 
 
-@pytest.mark.skipif("FALCONER_OTHER_BIN" not in os.environ, reason="set FALCONER_OTHER_BIN to release 0.1.0")
-@pytest.mark.may_skip("belongs to .ci/long")
+@tiers.UPGRADE
+@pytest.mark.needs("release-0.1.0")
 @pytest.mark.falconer_only("format versions are Falconer's")
 def test_large_nodes_wait_until_every_server_is_upgraded(monkeypatch):
     ensemble, data = servers.Ensemble(3, SETTINGS), pattern(13 * MIB)
@@ -119,7 +120,7 @@ def test_large_nodes_wait_until_every_server_is_upgraded(monkeypatch):
     old.settings["jute.maxbuffer"] = 8 * MIB
     try:
         with monkeypatch.context() as patch:
-            patch.setattr(servers, "BINARY", Path(os.environ["FALCONER_OTHER_BIN"]))
+            patch.setattr(servers, "BINARY", Path(prerequisites.release_binary("0.1.0")))
             old.spawn()
         for server in [server.spawn() for server in new] + [old]:
             ensemble.wait_until_serving(server)

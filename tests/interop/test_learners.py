@@ -16,8 +16,10 @@ from sessions import end, kazoo_client
 from takeover import Takeover
 
 pytestmark = [
-    pytest.mark.long_only,
-    pytest.mark.skipif(servers.ORACLE or not servers.CLASSPATH, reason="needs a ZooKeeper beside Falconer: ZOOKEEPER_CLASSPATH"),
+    pytest.mark.also_in(part="takeovers"),
+    pytest.mark.slow,
+    pytest.mark.falconer_only("runs a ZooKeeper beside Falconer"),
+    pytest.mark.needs("zookeeper"),
 ]
 OURS = {
     "tickTime": 500,

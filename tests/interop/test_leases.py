@@ -2,7 +2,6 @@
 
 import contextlib
 import http.client
-import os
 import subprocess
 import time
 
@@ -65,8 +64,7 @@ def test_sessions_survive_a_flapping_peer_link():
 
 @falconer_only
 @pytest.mark.slow
-@pytest.mark.may_skip("needs root to mount file systems")
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.needs("root")
 @pytest.mark.parametrize(("fault", "duration_s", "kept"), [("hung_disk", 60, []), ("hung_message_log", 20, list(KINDS))])
 def test_a_hung_file_system_gives_no_lock_two_holders(fault, duration_s, kept):
     with FaultyEnsemble(has_volumes=True) as ensemble:

@@ -51,8 +51,8 @@ def test_tune_rejects_bad_input_and_leaves_nothing(tmp_path):
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.may_skip("belongs to .ci/long, because the generator needs an idle CPU")
-@pytest.mark.skipif(os.environ.get("LOADGEN_TUNE") != "1", reason="set LOADGEN_TUNE=1")
+# The generator needs an idle CPU.
+@pytest.mark.long_only(part="workloads")
 @pytest.mark.time_limit(600)
 def test_tune_writes_a_profile_that_the_server_accepts(tmp_path):
     profile = tmp_path / "tuned.toml"
@@ -90,8 +90,7 @@ def test_man_pages_cover_the_commands(tmp_path):
     assert "find\\-max" in (tmp_path / "falconer-loadgen.1").read_text() and (tmp_path / "falconer-loadgen-compare.1").exists()
 
 
-@pytest.mark.may_skip("belongs to .ci/long, because it takes minutes")
-@pytest.mark.skipif(os.environ.get("LOADGEN_TUNE") != "1", reason="set LOADGEN_TUNE=1")
+@pytest.mark.long_only(part="workloads")
 @pytest.mark.time_limit(600)
 def test_the_tuning_walk_through_runs_as_printed(tmp_path):
     """Runs in its own network and process namespaces, because the guide uses fixed ports."""

@@ -131,12 +131,10 @@ def test_the_trace_stays_usable_after_a_signal(server, base, tmp_path, victim, n
     assert report(server, "replay", trace, *FAST)["replay"]["compared"] == (2 if number == signal.SIGHUP else 1)
 
 
-@pytest.mark.may_skip("needs the privilege to mount a tmpfs in a namespace")
+@pytest.mark.needs("namespaces")
 @pytest.mark.parametrize("moment", ["before the first save", "between saves", "before the last save"])
 def test_a_full_disk_ends_only_the_recording(server, base, tmp_path, moment):
     on_small_disk = ["unshare", "--map-root-user", "--mount", "sh", "-c", 'mount -t tmpfs -o size=256k tmpfs "$0" && exec "$@"', tmp_path]
-    if subprocess.run([*on_small_disk, "true"], check=False).returncode != 0:
-        pytest.skip("cannot mount a tmpfs")
     command = [*on_small_disk, LOADGEN, "record", "--listen", "127.0.0.1:0", "--server", server.hosts, "--output", tmp_path / "trace"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as proxy, contextlib.ExitStack() as cleanup:
         cleanup.callback(proxy.kill)

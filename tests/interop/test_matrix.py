@@ -14,6 +14,8 @@ import production
 import pytest
 import timing
 
+pytestmark = pytest.mark.also_in(part="matrix")
+
 IS_FULL = os.environ.get("MATRIX") == "all"
 CONFIGURATIONS = [
     "follower sasl epoll shards keeper audit memory",

@@ -8,7 +8,6 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import cgroups
 import pytest
 import servers
 import test_tls
@@ -22,11 +21,10 @@ from test_java import SOURCES, class_path
 from tiers import RESOURCES
 
 pytestmark = [
+    pytest.mark.also_in(part="resources"),
     pytest.mark.falconer_only("capacity.py compares with ZooKeeper"),
-    pytest.mark.may_skip("needs root"),
     pytest.mark.time_limit(240),
 ]
-memory_limit = cgroups.memory_limit
 
 VALUE = bytes(900_000)
 PATHS = [f"/services/{number:050}" for number in range(10_000)]
@@ -360,8 +358,8 @@ def test_a_bystander_does_not_time_out_while_it_waits_for_memory(memory_limit, m
     assert {key: states for key, (_, states) in bystanders.items() if states} == {}, server.log()
 
 
-@pytest.mark.may_skip("needs root and cgroup v2")
-@pytest.mark.skipif(Path("/sys/fs/cgroup/memory").exists(), reason="cgroup v1 does not count socket buffers")
+# cgroup v1 does not count socket buffers.
+@pytest.mark.needs("cgroup-v2")
 def test_unread_responses_do_not_wait_in_the_kernel(memory_limit, make_server):
     server = make_server(SETTINGS, prefix=memory_limit(512)).start()
     reader = open_session(server, receive_bytes=4096)

@@ -2,7 +2,6 @@
 
 import json
 import re
-import shutil
 import subprocess
 import urllib.request
 
@@ -12,7 +11,7 @@ import wire
 
 pytestmark = [
     pytest.mark.falconer_only("ZooKeeper's own names do not pass"),
-    pytest.mark.skipif(shutil.which("promtool") is None, reason="needs Prometheus, see .ci/install"),
+    pytest.mark.needs("prometheus"),
 ]
 
 

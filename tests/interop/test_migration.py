@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 import servers
 import wire
-from clickhouse_replicas import PROGRAM, Replicas
+from clickhouse_replicas import Replicas
 from copies import SETTINGS, describe, falconer
 from kazoo.exceptions import BadVersionError
 from kazoo.security import make_digest_acl
@@ -17,7 +17,8 @@ from sessions import end, kazoo_client
 from sites import KEEPER, KEEPER_MEMBER
 
 pytestmark = [
-    pytest.mark.skipif(servers.ORACLE or not servers.CLASSPATH, reason="needs a ZooKeeper beside Falconer: ZOOKEEPER_CLASSPATH"),
+    pytest.mark.falconer_only("runs a ZooKeeper beside Falconer"),
+    pytest.mark.needs("zookeeper"),
     pytest.mark.time_limit(300),
 ]
 LOGIN = [("digest", "owner:secret")]
@@ -54,7 +55,7 @@ def tree(client, path):
     return nodes
 
 
-@pytest.mark.skipif(not PROGRAM.exists(), reason="needs ClickHouse: .ci/install clickhouse-server")
+@pytest.mark.needs("clickhouse-server")
 def test_replicated_tables_continue(make_server, tmp_path, request):
     old, new = make_server({}, apache=True).start(), servers.Ensemble(3, {**servers.QUICK, "maxSessionTimeout": 30_000})
     request.addfinalizer(new.remove)

@@ -13,7 +13,7 @@ from procedures import commands, refusal, shell
 from sessions import end, kazoo_client
 from sites import KEEPER, KEEPER_MEMBER
 
-pytestmark = [*drills.MARKS, pytest.mark.skipif(not servers.CLASSPATH, reason="needs ZooKeeper: ZOOKEEPER_CLASSPATH")]
+pytestmark = [*drills.MARKS, pytest.mark.needs("zookeeper")]
 
 _, COPY, _, INSTALL, VERIFY = (block.removeprefix("$ ") for block in commands("clickhouse", "Migrate a cluster")[:5])
 COPY, VERIFY = COPY.splitlines()[0], VERIFY.splitlines()[0]

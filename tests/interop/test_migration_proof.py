@@ -19,7 +19,9 @@ from sessions import end, kazoo_client
 from test_migration import copying, restore, tree, verify
 
 pytestmark = [
-    pytest.mark.skipif(servers.ORACLE or not servers.CLASSPATH, reason="needs a ZooKeeper beside Falconer: ZOOKEEPER_CLASSPATH"),
+    pytest.mark.also_in(part="uploads"),
+    pytest.mark.falconer_only("runs a ZooKeeper beside Falconer"),
+    pytest.mark.needs("zookeeper"),
     pytest.mark.time_limit(300),
 ]
 ROUNDS = int(os.environ.get("MIGRATION_ROUNDS", "8"))

@@ -3,7 +3,6 @@ restarts, never writes to the source, and stops rather than replace what somebod
 """
 
 import json
-import shutil
 import signal
 import socket
 import subprocess
@@ -11,6 +10,7 @@ import threading
 import time
 
 import everything
+import prerequisites
 import pytest
 import servers
 import wire
@@ -19,7 +19,6 @@ from sessions import end, kazoo_client
 
 pytestmark = pytest.mark.slow
 
-APACHE = not servers.ORACLE and servers.CLASSPATH and shutil.which("java")
 SETTINGS = {"tickTime": 500, "maxSessionTimeout": 30000, "maxClientCnxns": 0, "extendedTypesEnabled": "true", "4lw.commands.whitelist": "*"}
 LOGIN = ["--auth", "digest:admin:secret", "--source-auth", "digest:admin:secret"]
 
@@ -27,8 +26,9 @@ LOGIN = ["--auth", "digest:admin:secret", "--source-auth", "digest:admin:secret"
 @pytest.fixture(scope="module", params=["to falconer", "to zookeeper"])
 def both(request):
     """The source and the target."""
-    if not APACHE:
-        pytest.skip("needs a ZooKeeper beside Falconer: ZOOKEEPER_CLASSPATH")
+    if servers.ORACLE:
+        pytest.skip("Falconer only: runs a ZooKeeper beside Falconer")
+    prerequisites.require("zookeeper")
     made = [servers.Server(settings=SETTINGS, apache=apache) for apache in (True, False)]
     [server.start() for server in made]
     yield made if request.param == "to falconer" else made[::-1]

@@ -180,14 +180,13 @@ def small_disks(site):
     with contextlib.ExitStack() as mounts:
         for number in (2, 3):
             point = site.servers[number].data_dir
-            if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=400m", "tmpfs", point], check=False).returncode:
-                pytest.skip("cannot mount a small file system")
+            subprocess.run(["mount", "-t", "tmpfs", "-o", "size=400m", "tmpfs", point], check=True)
             mounts.callback(subprocess.run, ["umount", "-l", point], check=True)
             (point / "myid").write_text(f"{number}\n")
         yield
 
 
-@pytest.mark.may_skip("needs the privilege to mount")
+@pytest.mark.needs("root")
 @pytest.mark.parametrize("reconfig", ["true", "false"])
 def test_members_whose_full_disks_block_writes_can_be_removed(site, small_disks, reconfig):
     site.settings |= {"reconfigEnabled": reconfig, "DigestAuthenticationProvider.superDigest": SUPER}

@@ -1,17 +1,17 @@
 """Operator rights come from the configuration, or from a root ACL that an operator set or that the data already had.
 
-The upgrade tests need the previous release: `.ci/long upgrade` builds it and sets FALCONER_OTHER_BIN.
+The upgrade tests need release 0.1.0, which `.ci/long upgrade` builds.
 """
 
-import os
-import shutil
 import subprocess
 import urllib.error
 import urllib.request
 from pathlib import Path
 
+import prerequisites
 import pytest
 import servers
+import tiers
 import wire
 from kazoo.exceptions import NoAuthError
 from kazoo.security import make_acl, make_digest_acl, make_digest_acl_credential
@@ -19,9 +19,8 @@ from sessions import end, kazoo_client
 
 pytestmark = [pytest.mark.falconer_only("ZooKeeper has no operator rights"), pytest.mark.time_limit(120)]
 
-PREVIOUS = os.environ.get("FALCONER_OTHER_BIN")
-needs_previous = pytest.mark.skipif(not PREVIOUS, reason="needs the previous release: FALCONER_OTHER_BIN")
-runs_in_long = pytest.mark.may_skip("belongs to .ci/long")
+PREVIOUS = prerequisites.release_binary("0.1.0")
+needs_previous = pytest.mark.needs("release-0.1.0")
 
 SETTINGS = {**servers.QUICK, "DigestAuthenticationProvider.superDigest": make_digest_acl_credential("super", "pw")}
 WORLD = make_acl("world", "anyone", all=True)
@@ -159,7 +158,7 @@ def test_rights_survive_restarts_snapshots_backups_and_restores(new_server, logi
     assert login(running).get_acls("/")[0] == [WORLD, ANN, EVE]
 
 
-@pytest.mark.skipif(not (servers.CLASSPATH and shutil.which("java")), reason="needs ZooKeeper: ZOOKEEPER_CLASSPATH")
+@pytest.mark.needs("zookeeper")
 def test_an_imported_root_acl_grants_rights(make_server, new_server, login):
     zookeeper = make_server(apache=True).start()
     login(zookeeper).set_acls("/", [WORLD, ANN])
@@ -178,7 +177,7 @@ def spawn_previous(server):
 
 
 @needs_previous
-@runs_in_long
+@tiers.UPGRADE
 def test_the_root_acl_of_the_previous_release_grants_rights(new_server, login):
     server = new_server()
     spawn_previous(server)
@@ -189,7 +188,7 @@ def test_the_root_acl_of_the_previous_release_grants_rights(new_server, login):
     assert operators(server) == ["ann"]
 
 
-@pytest.mark.parametrize("mixed", [False, pytest.param(True, marks=[needs_previous, runs_in_long])])
+@pytest.mark.parametrize("mixed", [False, pytest.param(True, marks=[needs_previous, tiers.UPGRADE])])
 def test_all_servers_of_an_ensemble_decide_alike(login, mixed):
     ensemble = servers.Ensemble(3, SETTINGS)
     try:

@@ -17,8 +17,8 @@ from wire import eventually
 
 pytestmark = [
     pytest.mark.falconer_only("Falconer's own manual"),
-    pytest.mark.may_skip("belongs to .ci/long"),
-    pytest.mark.skipif(not os.environ.get("FALCONER_PACKAGE"), reason="set FALCONER_PACKAGE to the Debian package"),
+    pytest.mark.long_only(part="manual"),
+    pytest.mark.needs("package", "root"),
 ]
 
 SERVERS = ["zk1", "zk2", "zk3"]

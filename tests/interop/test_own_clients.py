@@ -3,10 +3,10 @@ test_ensemble.py and test_local_sessions.py. With ZOOKEEPER_ORACLE=1 three ZooKe
 """
 
 import re
-import shutil
 import subprocess
 import time
 
+import prerequisites
 import pytest
 import servers
 import stepwise
@@ -20,8 +20,7 @@ NOT_READ_ONLY, EPHEMERAL_ON_LOCAL_SESSION = -119, -120
 
 @pytest.fixture(scope="module")
 def classes(tmp_path_factory):
-    if not (shutil.which("javac") and shutil.which("java")):
-        pytest.skip("there is no JDK (Debian: default-jdk-headless)")
+    prerequisites.require("jdk")
     made, jars = tmp_path_factory.mktemp("classes"), class_path()
     subprocess.run(["javac", "-d", str(made), "-cp", jars, str(SOURCES / "Steps.java")], timeout=COMPILE_LIMIT_S, check=True)
     return f"{made}:{jars}"
@@ -33,8 +32,7 @@ def connect(request):
     if request.param == "java":
         found = request.getfixturevalue("classes")
         return lambda hosts, **options: stepwise.JavaClient(hosts, found, **options)
-    if not stepwise.CClient.library():
-        pytest.skip("there is no C client (Debian: libzookeeper-mt2)")
+    prerequisites.require("c-client")
     return stepwise.CClient
 
 

@@ -4,7 +4,6 @@ finds the alert rules there sound and quiet.
 
 import json
 import re
-import shutil
 import subprocess
 import time
 from pathlib import Path
@@ -17,7 +16,7 @@ from prometheus import MONITORING, Prometheus
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.falconer_only("the dashboard asks for Falconer's own metrics"),
-    pytest.mark.skipif(shutil.which("prometheus") is None, reason="needs Prometheus, see .ci/install"),
+    pytest.mark.needs("prometheus"),
 ]
 
 # For rates; some scrapes long.

@@ -1,7 +1,7 @@
 """Whatever succeeded on an earlier release succeeds on this build, with the same result.
 
 A seeded sequence of requests, commands, feeds and restarts runs three times: on the release, on this build, and with an upgrade in the
-middle. FALCONER_RELEASES names the binaries, as `0.2.0=PATH 0.3.0=PATH`. RELEASE_SEEDS is the number of sequences.
+middle. RELEASE_SEEDS is the number of sequences.
 """
 
 import hashlib
@@ -9,8 +9,10 @@ import os
 import random
 import subprocess
 
+import prerequisites
 import pytest
 import servers
+import tiers
 import wire
 from feed_consumer import (
     ANN,
@@ -27,8 +29,8 @@ from feed_consumer import (
     last_zxid,
 )
 
-RELEASES = dict(entry.split("=") for entry in os.environ.get("FALCONER_RELEASES", "").split())
-pytestmark = [pytest.mark.may_skip("belongs to .ci/long"), pytest.mark.falconer_only("compares releases of Falconer")]
+RELEASES = {version: prerequisites.release_binary(version) for version in prerequisites.RELEASES}
+pytestmark = [tiers.UPGRADE, pytest.mark.falconer_only("compares releases of Falconer")]
 
 MB = 1_000_000
 # Less than a log segment.
@@ -236,7 +238,7 @@ def results_of(make_server, seed, binaries):
 
 @pytest.mark.time_limit(1200)
 @pytest.mark.parametrize("seed", range(int(os.environ.get("RELEASE_SEEDS", "2"))))
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", [pytest.param(version, marks=pytest.mark.needs(f"release-{version}")) for version in RELEASES])
 def test_what_succeeded_on_a_release_succeeds_with_the_same_result(make_server, release, seed):
     halves, old, new = sequence(seed), RELEASES[release], servers.BINARY
     steps, expected = [*halves[0], *halves[1]], results_of(make_server, seed, [old, old])
@@ -247,7 +249,6 @@ def test_what_succeeded_on_a_release_succeeds_with_the_same_result(make_server, 
         assert [(step, was, now) for step, was, now in compared if was[0] and now != was and not (step[0] in corrected and now[0])] == []
 
 
-@pytest.mark.skipif(not RELEASES, reason="set FALCONER_RELEASES")
 def test_every_corrected_result_is_in_the_changelog():
     changelog = " ".join((servers.ROOT / "CHANGELOG.md").read_text().split())
     assert [words for _, words in CORRECTED.values() if words not in changelog] == []

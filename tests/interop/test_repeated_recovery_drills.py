@@ -10,9 +10,11 @@ from datetime import date
 from pathlib import Path
 
 import drills
+import prerequisites
 import pytest
 import servers
 import takeover
+import tiers
 from copies import Follower, falconer
 from directories import read, remove, until, wait_for_service, wait_for_voters, write
 from drills import RECOVER, move_aside, rebuild, rejoin, restore, wait_for_status
@@ -25,7 +27,7 @@ pytestmark = drills.MARKS
 make_ensemble = drills.make_ensemble
 
 EPOCH_JUMP = 4096
-OLD_BINARY = os.environ.get("FALCONER_OTHER_BIN")
+OLD_BINARY = prerequisites.release_binary("0.5.0")
 SETTINGS = {**takeover.NEW, "admin.enableServer": "true", "admin.serverPort": 0}
 
 
@@ -196,8 +198,8 @@ def test_the_zxid_of_the_newest_backup_orders_a_restore_of_an_older_one(make_ser
         end(client)
 
 
-@pytest.mark.may_skip("belongs to .ci/long")
-@pytest.mark.skipif(not OLD_BINARY, reason="set FALCONER_OTHER_BIN to release 0.5.0")
+@tiers.UPGRADE
+@pytest.mark.needs("release-0.5.0")
 @pytest.mark.parametrize("restores", [2, 3])
 def test_an_upgrade_lets_an_empty_server_join_after_earlier_restores(make_ensemble, monkeypatch, tmp_path, restores):
     with monkeypatch.context() as old_release:

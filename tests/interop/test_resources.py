@@ -1,6 +1,6 @@
 """Servers that run out of descriptors, memory, address space, locked memory and disk space. They must reject clients and keep running.
 
-`--quick` leaves out the slow cases.
+.ci/run leaves out the slow cases.
 """
 
 import contextlib
@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import admin_client
-import cgroups
+import prerequisites
 import pytest
 import servers
 import tiers
@@ -28,8 +28,7 @@ from kazoo.exceptions import SystemZookeeperError
 from sessions import end
 from test_disk import small_disk, take_all_room  # noqa: F401
 
-pytestmark = pytest.mark.falconer_only("ZooKeeper has no resource plan")
-needs_root = pytest.mark.may_skip("needs root")
+pytestmark = [pytest.mark.also_in(part="resources"), pytest.mark.falconer_only("ZooKeeper has no resource plan")]
 
 MIB = 1 << 20
 VALUE = os.urandom(500_000)
@@ -155,7 +154,6 @@ def test_status_reports_a_full_tree(make_server):
 
 
 @tiers.RESOURCES
-@needs_root
 @pytest.mark.time_limit(300)
 def test_fragmentation_lowers_the_limit_of_the_tree(make_server):
     """The surviving nodes keep the allocator from reusing their pages for values of another size."""
@@ -171,7 +169,7 @@ def test_fragmentation_lowers_the_limit_of_the_tree(make_server):
 
 
 @pytest.mark.time_limit(180)
-@pytest.mark.parametrize("limit", [f"--as={600 * MIB}", pytest.param(f"--data={400 * MIB}", marks=[tiers.RESOURCES, needs_root])])
+@pytest.mark.parametrize("limit", [f"--as={600 * MIB}", pytest.param(f"--data={400 * MIB}", marks=tiers.RESOURCES)])
 def test_limited_address_space(make_server, limit):
     server = make_server(with_admin_port(), prefix=["prlimit", limit]).start()
     with session(server) as client:
@@ -198,10 +196,6 @@ def test_sixteen_shards_run_on_io_uring_with_8_mib_of_locked_memory(make_server)
 
 # ---- memory
 
-memory_limit = cgroups.memory_limit
-
-
-@needs_root
 def test_a_full_tree_and_greedy_clients_fit_in_128_mib(memory_limit, make_server):
     server = make_server(SETTINGS, prefix=memory_limit(128)).start()
     assert metric(server, "memory_limit_bytes") == 128 * MIB
@@ -224,7 +218,6 @@ def test_a_full_tree_and_greedy_clients_fit_in_128_mib(memory_limit, make_server
         wire.eventually(lambda: metric(server, "partial_requests_closed") + metric(server, "readers_closed") > 0)
 
 
-@needs_root
 @pytest.mark.time_limit(180)
 @pytest.mark.parametrize("feed", ["false", "true"])
 def test_large_writes_wait_or_fail_within_512_mib(memory_limit, make_server, feed):
@@ -244,7 +237,6 @@ def test_large_writes_wait_or_fail_within_512_mib(memory_limit, make_server, fee
     wire.eventually(lambda: client.code(wire.CREATE, wire.create_record("/again", value)) == wire.OK)
 
 
-@needs_root
 @pytest.mark.time_limit(180)
 def test_unread_large_responses_right_after_large_writes_stay_within_512_mib(memory_limit, make_server):
     settings = {"jute.maxbuffer": 65 * MIB, "maxSessionTimeout": 600_000}
@@ -273,7 +265,6 @@ def large_server(make_server, prefix) -> tuple[servers.Server, KazooClient]:
     return server, client
 
 
-@needs_root
 @pytest.mark.time_limit(180)
 def test_long_paths_take_no_memory_from_requests(memory_limit, make_server):
     server, client = large_server(make_server, memory_limit(286))
@@ -294,7 +285,6 @@ def test_long_paths_take_no_memory_from_requests(memory_limit, make_server):
     end(client)
 
 
-@needs_root
 @pytest.mark.time_limit(180)
 def test_a_large_node_in_a_nearly_full_tree_is_read_and_rewritten_beside_a_writer(memory_limit, make_server):
     server, client = large_server(make_server, memory_limit(386))
@@ -324,7 +314,6 @@ def test_a_large_node_in_a_nearly_full_tree_is_read_and_rewritten_beside_a_write
 
 
 @tiers.RESOURCES
-@needs_root
 @pytest.mark.time_limit(180)
 def test_one_address_gets_half_of_the_planned_sessions(memory_limit, make_server):
     # No session may expire before the last one is opened.
@@ -350,7 +339,6 @@ def overwrite(client: KazooClient, nodes: int, writes: int) -> None:
             write.get(timeout=30)
 
 
-@needs_root
 @pytest.mark.time_limit(300)
 @pytest.mark.parametrize(
     ("limit_mib", "nodes", "role"),
@@ -384,7 +372,6 @@ def test_snapshots_and_a_stalled_backup_fail_no_write(memory_limit, ensemble, li
         assert server.alive() and list(server.data_dir.glob("snapshot.*")), server.log()
 
 
-@needs_root
 @pytest.mark.parametrize(("limit_mib", "nice"), [(128, 10), (2048, 19)])
 def test_a_backup_has_the_lowest_priority_unless_writes_may_wait_for_it(memory_limit, make_server, limit_mib, nice):
     server = make_server(with_admin_port())
@@ -417,7 +404,6 @@ def lead(ensemble: servers.Ensemble, number: int) -> None:
 
 
 @tiers.RESOURCES
-@needs_root
 @pytest.mark.time_limit(180)
 def test_the_smallest_member_limits_the_tree_even_while_it_is_down(memory_limit, ensemble):
     small = ensemble.servers[2]
@@ -435,7 +421,6 @@ def test_the_smallest_member_limits_the_tree_even_while_it_is_down(memory_limit,
 
 
 @tiers.RESOURCES
-@needs_root
 @pytest.mark.time_limit(400)
 def test_a_follower_that_cannot_hold_two_trees_restarts_to_install_a_snapshot(memory_limit, ensemble):
     small = ensemble.servers[2]
@@ -465,7 +450,6 @@ def test_a_follower_that_cannot_hold_two_trees_restarts_to_install_a_snapshot(me
         assert client.exists("/n59").version == 20
 
 
-@needs_root
 @pytest.mark.time_limit(180)
 @pytest.mark.parametrize(("limit_mib", "nodes"), [(128, 60), pytest.param(600, 440, marks=tiers.RESOURCES)])
 def test_a_restore_that_does_not_fit_is_rejected_before_it_is_committed(memory_limit, make_server, limit_mib, nodes):
@@ -499,11 +483,10 @@ def test_a_restore_that_does_not_fit_is_rejected_before_it_is_committed(memory_l
 # ---- disk space
 
 
-@pytest.fixture(params=["btrfs", pytest.param("ext4", marks=tiers.RESOURCES)])
+@pytest.fixture(params=[pytest.param("btrfs", marks=pytest.mark.needs("btrfs")), "ext4"])
 def volume(request, after_servers):
     """A file system of 1 GiB on a loop device."""
-    if os.geteuid() != 0 or not shutil.which(f"mkfs.{request.param}"):
-        pytest.skip(f"needs root and mkfs.{request.param}")
+    prerequisites.require("root")
     home = servers.fresh_dir()
     after_servers.callback(shutil.rmtree, home)
     image, point = home / "image", home / "mount"
@@ -511,9 +494,7 @@ def volume(request, after_servers):
     with image.open("wb") as file:
         file.truncate(1024 * MIB)
     subprocess.run([f"mkfs.{request.param}", "-q", *(["-m", "0"] if request.param == "ext4" else []), image], check=True)
-    mounted = subprocess.run(["mount", "-o", "loop", image, point], capture_output=True, text=True, check=False)
-    if mounted.returncode != 0:
-        pytest.skip(f"cannot mount: {mounted.stderr.strip()}")
+    subprocess.run(["mount", "-o", "loop", image, point], check=True)
     after_servers.callback(subprocess.run, ["umount", "-l", point], check=True)
     return point
 
@@ -522,7 +503,6 @@ def reports_full_disk(server: servers.Server) -> bool:
     return admin_client.get_json(server, "/statusz")["is_disk_full"]
 
 
-@needs_root
 def test_a_disk_without_room_for_a_snapshot_is_reported_as_full(small_disk, make_server):  # noqa: F811
     server = make_server(with_admin_port() | {"snapSizeLimitInKb": 8192}, data_dir=small_disk / "data").start()
     with session(server) as client:
@@ -533,7 +513,6 @@ def test_a_disk_without_room_for_a_snapshot_is_reported_as_full(small_disk, make
     assert reports_full_disk(server) and metric(server, "disk_reserve_in_use") == 1
 
 
-@needs_root
 def test_a_disk_without_room_for_a_log_segment_is_reported_as_full(small_disk, make_server):  # noqa: F811
     # The reserve and two segments fit. The log needs three.
     ballast = take_all_room(small_disk)
@@ -549,7 +528,6 @@ def test_a_disk_without_room_for_a_log_segment_is_reported_as_full(small_disk, m
 
 
 @tiers.RESOURCES
-@needs_root
 @pytest.mark.time_limit(180)
 def test_an_operator_connects_and_deletes_on_a_full_disk(volume, make_server):
     server = make_server(with_admin_port(), data_dir=volume / "data").start()

@@ -14,7 +14,7 @@ import pytest
 import wire
 from copies import Follower, admin_request, describe, falconer, now, start, with_admin_port
 
-pytestmark = pytest.mark.falconer_only("these are Falconer's own commands")
+pytestmark = [pytest.mark.also_in(part="recovery"), pytest.mark.falconer_only("these are Falconer's own commands")]
 FIRST_SEED = int(os.environ.get("RESTORE_FIRST_SEED", "0"))
 SEEDS = range(FIRST_SEED, FIRST_SEED + int(os.environ.get("RESTORE_SEEDS", "3")))
 ROOT = "/app"

@@ -1,5 +1,5 @@
 """One byte changes in the memory of a server that the test has started. The server must notice, stop serving and repair itself, and no
-acknowledged write may be lost. The cases with release 0.1.0 need FALCONER_OTHER_BIN (`.ci/long upgrade`).
+acknowledged write may be lost.
 """
 
 import json
@@ -13,8 +13,10 @@ from contextlib import contextmanager, suppress
 from mmap import PAGESIZE
 from pathlib import Path
 
+import prerequisites
 import pytest
 import servers
+import tiers
 import wire
 from admin_client import request, token, wait_until_ready, with_admin_port
 from kazoo.exceptions import KazooException
@@ -25,11 +27,7 @@ pytestmark = pytest.mark.falconer_only("ZooKeeper does not repair itself")
 NAME, VALUE = "victim", b"a value that must not change"
 PATH = f"/{NAME}"
 OFTEN_MS, RARELY_MS = 200, 3_600_000
-OLD_BINARY = os.environ.get("FALCONER_OTHER_BIN")
-
-
-def with_old_release(test):
-    return pytest.mark.may_skip("belongs to .ci/long")(pytest.mark.skipif(not OLD_BINARY, reason="needs FALCONER_OTHER_BIN")(test))
+OLD_BINARY = prerequisites.release_binary("0.1.0")
 
 
 def flip(server, in_name=False):
@@ -299,7 +297,8 @@ def test_a_snapshot_of_a_corrupt_tree_is_discarded(make_server):
     assert read(server) == VALUE
 
 
-@with_old_release
+@tiers.UPGRADE
+@pytest.mark.needs("release-0.1.0")
 @pytest.mark.parametrize("old", [1, 2])
 def test_a_mixed_ensemble_raises_no_false_alarm_and_repairs_a_real_fault(make_ensemble, old):
     ensemble = make_ensemble(3, OFTEN_MS, old=old)
@@ -314,7 +313,8 @@ def test_a_mixed_ensemble_raises_no_false_alarm_and_repairs_a_real_fault(make_en
     assert "malformed" not in ensemble.logs()
 
 
-@with_old_release
+@tiers.UPGRADE
+@pytest.mark.needs("release-0.1.0")
 def test_a_corrupt_snapshot_of_the_old_release_is_bypassed_at_startup(make_server):
     server = run_old_release(make_server({**servers.QUICK, "snapCount": 20})).start()
     create_victim(server)

@@ -19,8 +19,9 @@ from secured_ensemble import APPLICATION, HOSTS, NAMES, SecuredEnsemble
 sys.path.insert(0, str(servers.ROOT / "clients" / "python"))
 from falconer_feed import Feed, Rejected  # noqa: E402
 
-pytestmark = [pytest.mark.falconer_only("Falconer's own manual"), pytest.mark.time_limit(300)]
+pytestmark = [pytest.mark.also_in(part="secured"), pytest.mark.falconer_only("Falconer's own manual"), pytest.mark.time_limit(300)]
 
+SECURED = pytest.mark.long_only(part="secured")
 OWN_ACL = "x509:CN=app:cdrwa"
 URLS = ",".join(f"https://{name}:8080" for name in NAMES)
 CURL = "curl -sN --cacert ca.pem --cert app.pem"
@@ -150,11 +151,9 @@ def test_locks_members_and_queues_outlive_the_leader(app):
 # ---- recipes
 
 
-@pytest.fixture(params=["Python", pytest.param("Rust", marks=[pytest.mark.long_only, pytest.mark.may_skip("belongs to .ci/long")])])
+@pytest.fixture(params=["Python", pytest.param("Rust", marks=[SECURED, pytest.mark.needs("examples")])])
 def programs(request):
     """How the commands that run the examples of one language begin."""
-    if request.param == "Rust" and not RUST_EXAMPLES:
-        pytest.skip("set FALCONER_EXAMPLES to the directory of the built examples")
     return "cargo" if request.param == "Rust" else "examples/"
 
 
@@ -189,8 +188,8 @@ def test_the_publish_and_subscribe_recipe(app, programs):
     app.assert_protected()
 
 
-@pytest.mark.long_only
-@pytest.mark.may_skip("belongs to .ci/long")
+@SECURED
+@pytest.mark.needs("examples")
 @pytest.mark.parametrize("programs", ["Rust"], indirect=True)
 def test_the_other_recipes(app, programs):
     app.write_program("deploy.sh", "rm -f finished; echo deploying; until [ -e finished ]; do sleep 0.2; done")
@@ -262,7 +261,7 @@ def test_a_load_in_the_top_node_keeps_that_node(site):
     assert site.run("app", "falconer ls /; falconer getacl /") == f"{OWN_ACL}\n"
 
 
-@pytest.mark.long_only
+@SECURED
 @pytest.mark.parametrize("workload", RECONNECTING)
 def test_a_load_outlives_the_leader(app, workload):
     app.site.run("ops", "falconer members lead 1")

@@ -3,7 +3,6 @@ Apache's Java client, and its C client, which `.ci/install c-client` compiles. F
 """
 
 import re
-import shutil
 import subprocess
 
 import pytest
@@ -21,8 +20,8 @@ C_CLIENT = servers.ROOT / "target" / "c-client" / "cli"
 CONNECTION_LOSS, CLOSING = -4, -116
 INVALID_STATE = -9
 WRONG = ["expired", "revoked", "foreign"]
-needs_java = pytest.mark.skipif(not shutil.which("java"), reason="there is no Java")
-needs_c = pytest.mark.skipif(not C_CLIENT.exists(), reason="not compiled: .ci/install c-client")
+needs_java = pytest.mark.needs("jdk")
+needs_c = pytest.mark.needs("c-client")
 LOGIN = """
 Bob { org.apache.zookeeper.server.auth.DigestLoginModule required username="bob" password="bobsecret"; };
 Guesser { org.apache.zookeeper.server.auth.DigestLoginModule required username="bob" password="guessed"; };

@@ -4,6 +4,7 @@ import contextlib
 import json
 import re
 
+import prerequisites
 import procedures
 import pytest
 import servers
@@ -17,7 +18,7 @@ from secured_ensemble import DEPLOY, NAMES, SECURE, WAIT_S, SecuredEnsemble
 from sessions import end, kazoo_client
 from wire import eventually
 
-pytestmark = [pytest.mark.falconer_only("Falconer's own manual"), pytest.mark.time_limit(300)]
+pytestmark = [pytest.mark.also_in(part="secured"), pytest.mark.falconer_only("Falconer's own manual"), pytest.mark.time_limit(300)]
 
 SECURED = pytest.mark.long_only(part="secured")
 CONFIG = "/etc/falconer/falconer.toml"
@@ -336,8 +337,7 @@ def test_a_backup_is_restored_to_stopped_servers(site):
 @pytest.fixture
 def old():
     """A ZooKeeper ensemble without TLS that has the node /shop/item."""
-    if not servers.CLASSPATH:
-        pytest.skip("needs ZooKeeper: ZOOKEEPER_CLASSPATH")
+    prerequisites.require("zookeeper")
     settings = {"tickTime": 2000, "initLimit": 10, "syncLimit": 5}
     ensemble = servers.Ensemble(3, settings, apache=True, java_options=takeover.QUICK_JVM).list_client_ports()
     try:

@@ -7,13 +7,15 @@ import os
 import shutil
 import subprocess
 
+import prerequisites
 import pytest
 import servers
+import tiers
 import wire
 
 pytestmark = pytest.mark.falconer_only("uses Falconer's commands")
 SUPER = "super:" + base64.b64encode(hashlib.sha1(b"super:secret").digest()).decode()
-OLD_RELEASE = os.environ.get("FALCONER_OTHER_BIN")
+OLD_RELEASE = prerequisites.release_binary("0.1.0")
 
 
 def line(server):
@@ -114,8 +116,8 @@ def test_a_new_kind_of_id_needs_every_server_up(make_ensemble):
     assert "server.300=" in falconer(members[1], "config").stdout
 
 
-@pytest.mark.may_skip("runs in .ci/long upgrade")
-@pytest.mark.skipif(not OLD_RELEASE, reason="FALCONER_OTHER_BIN does not name the binary of release 0.1.0")
+@tiers.UPGRADE
+@pytest.mark.needs("release-0.1.0")
 def test_the_first_release_never_receives_such_an_id(make_ensemble):
     members = make_ensemble([1, 2, 3, 0], unlisted=[0], reconfigEnabled="true")
     members[1].prefix = ["sh", "-c", f'exec {OLD_RELEASE} "$@"']

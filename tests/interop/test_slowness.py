@@ -74,6 +74,7 @@ def assert_undisturbed(ensemble, client, epoch):
     assert client.states == [KazooState.CONNECTED], ensemble.logs()
 
 
+@pytest.mark.also_in(part="slowness")
 def test_large_writes_over_slow_links_cause_no_election(make, client_of):
     ensemble = make().start()
     clients = [client_of(ensemble.leader()), client_of(followers(ensemble)[0])]

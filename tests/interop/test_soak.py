@@ -1,8 +1,6 @@
 """ClickHouse, Curator, kazoo and the C client share three servers in a production configuration, through restarts and leader kills.
 
-    SOAK_MINUTES=60 python -m pytest -s tests/interop/soak.py
-
-Needs root for the memory limit, and `.ci/install oracles clickhouse`. pytest collects this file only if it is named.
+    SOAK_MINUTES=60 .ci/long soak
 
 Each client is a process that works in rounds until its standard input has a line. In a round, one session changes nodes in a pipeline,
 and another waits for the event of each. ClickHouse writes a table and reads it back. A client prints `round` after each, `disconnected`
@@ -28,7 +26,6 @@ import servers
 import timing
 import wire
 from production import TLS
-from test_resources import memory_limit  # noqa: F401
 
 DURATION_S = float(os.environ.get("SOAK_MINUTES", "60")) * 60
 MEMORY_MIB = 288
@@ -214,8 +211,10 @@ def anonymous_mib(server):
     return int(re.search(r"RssAnon:\s*(\d+)", status)[1]) >> 10
 
 
+@pytest.mark.long_only(part="soak")
+@pytest.mark.needs("zookeeper", "c-client", "clickhouse")
 @pytest.mark.time_limit(int(DURATION_S) + 1800)
-def test_soak(memory_limit):  # noqa: F811
+def test_soak(memory_limit):
     with production.Site(["certificates", "sasl", "audit", "follower", "shards"], SETTINGS) as site, contextlib.ExitStack() as processes:
         for server in site.servers:
             server.prefix = memory_limit(MEMORY_MIB)

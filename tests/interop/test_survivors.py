@@ -19,7 +19,11 @@ from kazoo.exceptions import BadVersionError
 from sessions import end, kazoo_client
 from wire import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.falconer_only("ZooKeeper's followers close all connections when they lose their leader")]
+pytestmark = [
+    pytest.mark.also_in(part="survivors"),
+    pytest.mark.slow,
+    pytest.mark.falconer_only("ZooKeeper's followers close all connections when they lose their leader"),
+]
 
 KILLS, SESSIONS, CLIENTS = map(int, os.environ.get("SURVIVORS", "3,0,12").split(","))
 THREADS = 6

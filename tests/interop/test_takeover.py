@@ -22,8 +22,10 @@ from sessions import end, kazoo_client
 from takeover import OLD, Takeover, export_tree
 
 pytestmark = [
-    pytest.mark.long_only,
-    pytest.mark.skipif(servers.ORACLE or not servers.CLASSPATH, reason="needs a ZooKeeper beside Falconer: ZOOKEEPER_CLASSPATH"),
+    pytest.mark.also_in(part="takeovers"),
+    pytest.mark.slow,
+    pytest.mark.falconer_only("runs a ZooKeeper beside Falconer"),
+    pytest.mark.needs("zookeeper"),
 ]
 TAKEOVERS = int(os.environ.get("TAKEOVERS", "1"))
 
@@ -176,8 +178,7 @@ def test_a_switch_while_clients_work():
         timing.record("longest wait of a client", max(waits))
 
 
-@pytest.mark.may_skip("runs in .ci/long takeovers")
-@pytest.mark.skipif(TAKEOVERS < 20, reason="takes minutes and gigabytes: TAKEOVERS=20")
+@pytest.mark.long_only(part="takeovers")
 @pytest.mark.time_limit(400)
 def test_a_million_nodes_are_followed_while_they_are_written(tmp_path):
     export_tree(1_000_000, tmp_path / "tree")

@@ -6,17 +6,19 @@ import time
 
 import pytest
 import servers
+import tiers
 import wire
 from copies import falconer
 from old_leader import held_leader
 from takeover import Shadow
-from test_takeover_faults import SLOW, crash_everything_before, ensembles, intercepted_control, serve, slow, switch
+from test_takeover_faults import crash_everything_before, ensembles, intercepted_control, serve, switch
 
 pytestmark = [
+    pytest.mark.also_in(part="takeovers"),
     pytest.mark.slow,
-    pytest.mark.skipif(servers.ORACLE or not servers.CLASSPATH, reason="needs a ZooKeeper beside Falconer: ZOOKEEPER_CLASSPATH"),
+    pytest.mark.falconer_only("runs a ZooKeeper beside Falconer"),
+    pytest.mark.needs("zookeeper"),
 ]
-SLOW_MARKS = [pytest.mark.may_skip("runs in .ci/long takeovers"), pytest.mark.skipif(not SLOW, reason="slow: TAKEOVERS=2")]
 REQUESTS = ["Begin", "Checkpoint", "Proof", "Barrier", "Write", "Seal"]
 
 
@@ -74,7 +76,7 @@ def interrupt_at_first_prompt(takeover):
 
 
 @pytest.mark.time_limit(300)
-@pytest.mark.parametrize("step", ["prompt", *(pytest.param(step, marks=SLOW_MARKS) for step in REQUESTS)])
+@pytest.mark.parametrize("step", ["prompt", *(pytest.param(step, marks=tiers.TAKEOVERS) for step in REQUESTS)])
 def test_serve_does_not_complete_an_unsealed_takeover(step):
     with ensembles(voters=2) as takeover:
         session = wire.open_session(takeover.start().old.leader().port)
@@ -109,7 +111,7 @@ def crash_after_seals(takeover, count):
     return sorted(takeover.new.servers, key=lambda server: "superblock" not in listing(server))
 
 
-@slow
+@tiers.TAKEOVERS
 @pytest.mark.time_limit(300)
 def test_serve_on_a_sealed_minority_does_not_complete_the_takeover():
     with ensembles(voters=2) as takeover:
@@ -128,7 +130,7 @@ def test_serve_on_a_sealed_minority_does_not_complete_the_takeover():
         roll_back(takeover)
 
 
-@slow
+@tiers.TAKEOVERS
 @pytest.mark.time_limit(300)
 def test_an_unsealed_server_joins_after_the_switch():
     with ensembles(voters=2) as takeover:
@@ -144,7 +146,7 @@ def test_an_unsealed_server_joins_after_the_switch():
 
 
 @pytest.mark.time_limit(180)
-@pytest.mark.parametrize("is_edited", [False, pytest.param(True, marks=SLOW_MARKS)])
+@pytest.mark.parametrize("is_edited", [False, pytest.param(True, marks=tiers.TAKEOVERS)])
 def test_old_servers_may_list_themselves_with_a_wildcard(is_edited):
     with ensembles(voters=2) as takeover:
         for number, server in enumerate(takeover.old.servers, 1):

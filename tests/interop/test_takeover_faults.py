@@ -1,6 +1,6 @@
 """Takeovers beyond the easy case: Apache's stop script, default Curator clients, hung and crashed servers, and configurations that differ.
 
-TAKEOVERS=2 or more also runs the slower tests. TAKEOVER_NODES=1000000 compares the pause with that many nodes to that of an empty tree.
+TAKEOVER_NODES sets the size of the tree whose pause is compared with that of an empty one.
 """
 
 import os
@@ -18,6 +18,7 @@ from pathlib import Path
 import everything
 import pytest
 import servers
+import tiers
 import timing
 import wire
 from old_leader import held_leader
@@ -26,17 +27,14 @@ from takeover import NEW, OLD, QUICK_JVM, Takeover, export_tree
 from test_scrub import VALUE, create_victim, flip, read, wait_for_repair
 
 pytestmark = [
+    pytest.mark.also_in(part="takeovers"),
     pytest.mark.slow,
-    pytest.mark.skipif(servers.ORACLE or not servers.CLASSPATH, reason="needs a ZooKeeper beside Falconer: ZOOKEEPER_CLASSPATH"),
+    pytest.mark.falconer_only("runs a ZooKeeper beside Falconer"),
+    pytest.mark.needs("zookeeper"),
 ]
 # From Debian's source package, which `.ci/install c-client` unpacks.
 ZK_SERVER_SH = servers.ROOT / "target" / "c-client" / "bin" / "zkServer.sh"
-NODES = int(os.environ.get("TAKEOVER_NODES", "0"))
-SLOW = int(os.environ.get("TAKEOVERS", "1")) > 1
-
-
-def slow(test):
-    return pytest.mark.may_skip("runs in .ci/long takeovers")(pytest.mark.skipif(not SLOW, reason="slow: TAKEOVERS=2")(test))
+NODES = int(os.environ.get("TAKEOVER_NODES", "1000000"))
 
 
 @contextmanager
@@ -152,7 +150,7 @@ def test_check_compares_settings_and_data_and_the_proxy_meets_the_new_configurat
         assert "they require sasl authentication and the old servers do not" in takeover.command("check")[2]
 
 
-@slow
+@tiers.TAKEOVERS
 @pytest.mark.time_limit(240)
 def test_curator_is_reported_if_it_bypasses_the_proxy_and_survives_the_way_back():
     with ensembles(voters=2, old={**OLD, "tickTime": 2000}, new={**NEW, "tickTime": 2000}) as takeover:
@@ -221,7 +219,7 @@ def crash_everything_before(takeover, request):
             server.kill()
 
 
-@slow
+@tiers.TAKEOVERS
 @pytest.mark.time_limit(240)
 def test_restarted_shadows_decide_an_interrupted_switch():
     with ensembles(voters=2) as takeover:
@@ -243,7 +241,7 @@ def test_restarted_shadows_decide_an_interrupted_switch():
         assert served.spawn().wait() == 1 and "the switch is complete" in served.log() and "run `falconer serve`" in served.log()
 
 
-@slow
+@tiers.TAKEOVERS
 @pytest.mark.time_limit(240)
 def test_writes_after_the_checkpoint_are_served_and_recovered():
     no_expiry = {"minSessionTimeout": 240_000, "maxSessionTimeout": 240_000}
@@ -274,7 +272,7 @@ def test_writes_after_the_checkpoint_are_served_and_recovered():
                 serve(server)
 
 
-@slow
+@tiers.TAKEOVERS
 @pytest.mark.time_limit(240)
 def test_a_rollback_says_whether_the_old_ensemble_is_down():
     with ensembles(voters=2) as takeover:
@@ -286,7 +284,7 @@ def test_a_rollback_says_whether_the_old_ensemble_is_down():
         assert code == 1 and "RESTART: server" in errors and "THE OLD ENSEMBLE IS DOWN" in errors, out + errors
 
 
-@slow
+@tiers.TAKEOVERS
 @pytest.mark.time_limit(240)
 def test_a_switch_is_rolled_back_if_the_old_leader_steps_down_before_the_barrier():
     with ensembles(voters=2) as takeover:
@@ -320,7 +318,7 @@ def test_a_switch_is_rolled_back_if_the_old_leader_steps_down_before_the_barrier
         end(client)
 
 
-@slow
+@tiers.TAKEOVERS
 @pytest.mark.time_limit(240)
 def test_a_former_shadow_repairs_itself():
     with ensembles(voters=2, new={**NEW, "4lw.commands.whitelist": "*", "data.scrub_interval_ms": 200}) as takeover:
@@ -364,8 +362,7 @@ def pause_with(nodes, exported, stop_command):
         return paused_ms(out), round(1000 * max(waits))
 
 
-@pytest.mark.may_skip("runs in .ci/long takeovers")
-@pytest.mark.skipif(not NODES, reason="takes minutes and gigabytes: TAKEOVER_NODES=1000000")
+@tiers.TAKEOVERS
 @pytest.mark.time_limit(3600)
 @pytest.mark.parametrize("stop_command", [apache_stop_command, Takeover.kill_command])
 def test_a_switch_with_an_empty_and_a_large_tree(tmp_path, stop_command):

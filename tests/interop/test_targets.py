@@ -1,7 +1,6 @@
 """A command acts on the ensemble that was named, or fails and changes nothing.
 
 Each test runs in a network namespace of its own, because a regression would send commands to the default ports.
-FALCONER_OTHER_BIN names a build of release 0.1.0 for the tests that need one.
 """
 
 import http.server
@@ -13,14 +12,16 @@ import subprocess
 import threading
 from contextlib import contextmanager
 
+import prerequisites
 import pytest
 import servers
+import tiers
 from kazoo.client import KazooClient
 from namespaces import isolated
 from test_admin import wait_for
 
 pytestmark = [pytest.mark.falconer_only("these are Falconer's own commands"), pytest.mark.time_limit(120)]
-PREVIOUS = os.environ.get("FALCONER_OTHER_BIN")
+PREVIOUS = prerequisites.release_binary("0.1.0")
 DEFAULT_CLIENT_PORT, DEFAULT_ADMIN_PORT = 2181, 8080
 CERTIFICATES = servers.ROOT / "tests" / "tls"
 TLS_CA = ("--tls-ca", CERTIFICATES / "ca.pem")
@@ -155,7 +156,7 @@ def test_a_closed_admin_port_is_an_error(start, make_backup):
     assert [names(server) for server in (bystander, occupied, disabled)] == [["bystander"], ["occupied"], ["disabled"]]
 
 
-@pytest.mark.skipif(not servers.CLASSPATH, reason="needs ZOOKEEPER_CLASSPATH")
+@pytest.mark.needs("zookeeper")
 @isolated
 def test_apache_zookeeper_is_refused(start, make_server, make_backup):
     backup, bystander, apache = make_backup(), start("bystander", DEFAULT_ADMIN_PORT), make_server({}, apache=True).start()
@@ -164,8 +165,8 @@ def test_apache_zookeeper_is_refused(start, make_server, make_backup):
     assert "--page" in run("ls", "--page", 2, "--server", apache.hosts, code=1)
 
 
-@pytest.mark.may_skip("belongs to .ci/long")
-@pytest.mark.skipif(not PREVIOUS, reason="needs FALCONER_OTHER_BIN")
+@tiers.UPGRADE
+@pytest.mark.needs("release-0.1.0")
 @isolated
 def test_servers_of_the_first_release(start, make_backup):
     backup, default, other = make_backup(), start("default", DEFAULT_ADMIN_PORT, binary=PREVIOUS), start("other", binary=PREVIOUS)

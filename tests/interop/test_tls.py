@@ -249,7 +249,7 @@ def test_many_handshakes_do_not_hold_up_others(secured):
 
 
 @pytest.mark.time_limit(120)
-@pytest.mark.skipif(not shutil.which("java"), reason="there is no Java")
+@pytest.mark.needs("jdk")
 def test_java(secured):
     """Apache's client with key stores as keytool makes them."""
     from test_java import class_path

@@ -6,14 +6,15 @@ import shutil
 import subprocess
 
 import pytest
+import tiers
 from copies import Follower, falconer, start, with_admin_port
 from test_backup_sites import TOOLS, UPLOAD
 
 pytestmark = [
     pytest.mark.falconer_only("ZooKeeper has no continuous backup"),
     pytest.mark.time_limit(240),
-    pytest.mark.may_skip,
-    pytest.mark.skipif(not shutil.which("rclone", path=TOOLS), reason="needs .ci/install rclone"),
+    tiers.UPLOADS,
+    pytest.mark.needs("rclone"),
 ]
 
 

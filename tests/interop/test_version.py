@@ -15,9 +15,11 @@ def falconer(*words):
     return subprocess.run([servers.BINARY, *words], capture_output=True, text=True, check=False).stdout
 
 
-@pytest.mark.may_skip("a build outside a Git checkout has no commit")
-@pytest.mark.skipif(not (servers.ROOT / ".git").exists(), reason="needs a Git checkout")
 def test_version_status_and_members_show_the_commit():
+    if not (servers.ROOT / ".git").exists():
+        assert re.fullmatch(r"falconer \S+\n", falconer("--version")), "a build outside a Git checkout has no commit"
+        return
+
     version, commit = re.fullmatch(r"falconer (\S+) \(([0-9a-f]{8})\)\n", falconer("--version")).groups()
     subprocess.run(["git", "cat-file", "-e", f"{commit}^{{commit}}"], cwd=servers.ROOT, check=True)
     ensemble = servers.Ensemble(3, {"tickTime": 2000, "initLimit": 10, "syncLimit": 5, "admin.enableServer": "false"})

@@ -1,4 +1,4 @@
-/* The C client's part in soak.py, which describes the rounds and the output. */
+/* The C client's part in test_soak.py, which describes the rounds and the output. */
 
 #include <poll.h>
 #include <signal.h>

@@ -1,4 +1,4 @@
-// Curator's part in soak.py, which describes the rounds and the output: `java CuratorSoak HOSTS FILE`. Each round holds a lock. The
+// Curator's part in test_soak.py, which describes the rounds and the output: `java CuratorSoak HOSTS FILE`. Each round holds a lock. The
 // paths in FILE are watched from the start, and are changed only at the end.
 
 import java.nio.file.Files;
