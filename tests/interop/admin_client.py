@@ -66,3 +66,13 @@ def wait_for_audit(path, **fields):
 
 def session_id(connection):
     return f"0x{connection.hello.session & (2**64 - 1):x}"
+
+
+def read_to_end(sock):
+    received = bytearray()
+    try:
+        while chunk := sock.recv(1 << 20):
+            received += chunk
+    except ConnectionResetError:
+        pass
+    return received

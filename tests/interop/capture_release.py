@@ -24,7 +24,7 @@ from loadgen_runs import loadgen
 from recordings import TRACES, recording
 from release import falconer, succeed
 from sessions import end, kazoo_client
-from test_loadgen_traces import port_of, race
+from trace_files import port_of, race
 
 # Commands and spellings that the help does not list.
 HIDDEN_COMMANDS = "config reconfig deleteall rmr getAcl setAcl getEphemerals getAllChildrenNumber".split()

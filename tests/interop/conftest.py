@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 sys.path.insert(0, str(Path(__file__).parent))
-pytest.register_assert_rewrite("feed_consumer", "loadgen_runs", "procedures")
+pytest.register_assert_rewrite("admission", "bit_flips", "command_line", "feed_consumer", "feed_stream", "loadgen_runs", "migrations")
+pytest.register_assert_rewrite("procedures", "server_lists", "takeover_steps")
 
 import cgroups  # noqa: E402
 import ordering  # noqa: E402

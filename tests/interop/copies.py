@@ -124,3 +124,17 @@ class Follower:
     def stop(self) -> None:
         self.child.terminate()
         assert self.child.wait(10) == 0, self.log()
+
+
+def write(server, path, data):
+    """Creates or sets a node, and returns the zxid."""
+    session = wire.open_session(server.port)
+    if not session.exists(path):
+        session.create(path)
+    zxid = session.set_data(path, data).mzxid
+    session.ok(wire.CLOSE_SESSION)
+    return zxid
+
+
+def read(server, path):
+    return wire.open_session(server.port).get_data(path)[0]

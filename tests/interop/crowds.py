@@ -295,3 +295,8 @@ def failure_of(crowd: Crowd, memory_mib: int, *, apache: bool) -> str | None:
             for server in (staying, leader):
                 assert servers.four_letters(server.port, b"ruok", SILENCE_S) == "imok", server.log()
         return failure
+
+
+def watch_megabyte(connection, name):
+    paths = [f"/{connection.hello.session}-{name}-{number}".ljust(930, "x") for number in range(1000)]
+    connection.ok(wire.SET_WATCHES, wire.set_watches_record(0, exist=paths))

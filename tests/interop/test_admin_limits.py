@@ -10,7 +10,7 @@ import pytest
 import servers
 import timing
 import wire
-from admin_client import audit_lines, request, token, wait_for_audit, wait_until_ready, with_admin_port
+from admin_client import audit_lines, read_to_end, request, token, wait_for_audit, wait_until_ready, with_admin_port
 from servers import four_letters
 
 pytestmark = pytest.mark.falconer_only("these are Falconer's listeners")
@@ -28,16 +28,6 @@ def open_stalled(stack, server, port, text, **options):
     sock = stack.enter_context(wire.connect(port, **options))
     sock.sendall(text.replace(b"TOKEN", token(server)["Authorization"].encode()))
     return sock
-
-
-def read_to_end(sock):
-    received = bytearray()
-    try:
-        while chunk := sock.recv(1 << 20):
-            received += chunk
-    except ConnectionResetError:
-        pass
-    return received
 
 
 @pytest.mark.parametrize("stall", STALLS)

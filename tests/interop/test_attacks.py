@@ -20,7 +20,7 @@ import servers
 import timing
 import wire
 from attacks import ATTACKS, LARGE_STEPS, TLS_ATTACKS
-from test_memory_pool import watch_megabyte
+from crowds import watch_megabyte
 from test_tls import tls_settings
 
 pytestmark = [pytest.mark.also_in(part="attacks"), pytest.mark.falconer_only("ZooKeeper can be held up by most of these")]

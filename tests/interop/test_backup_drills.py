@@ -14,8 +14,8 @@ import test_members
 from copies import Follower, with_admin_port
 from directories import read, write
 from drills import move_aside, restore, restore_command, wait_a_minute
+from off_site import TOOLS, UPLOAD, issue
 from procedures import commands, refusal, run_on, shell
-from test_backup_sites import TOOLS, UPLOAD, issue
 
 pytestmark = drills.MARKS
 needs_rclone = pytest.mark.needs("rclone")

@@ -14,26 +14,12 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 import servers
 import wire
-from copies import SETTINGS, Follower, admin_request, describe, falconer, now, responds, start, with_admin_port
+from copies import SETTINGS, Follower, admin_request, describe, falconer, now, read, responds, start, with_admin_port, write
 from directories import until
 
 pytestmark = pytest.mark.falconer_only("these are Falconer's own commands")
 # The log keeps only what the last snapshots need, and snapshots are frequent.
 SHORT_LOG = {"snapCount": 10}
-
-
-def write(server, path, data):
-    """Creates or sets a node, and returns the zxid."""
-    session = wire.open_session(server.port)
-    if not session.exists(path):
-        session.create(path)
-    zxid = session.set_data(path, data).mzxid
-    session.ok(wire.CLOSE_SESSION)
-    return zxid
-
-
-def read(server, path):
-    return wire.open_session(server.port).get_data(path)[0]
 
 
 def files(directory):

@@ -17,17 +17,10 @@ import servers
 import tiers
 import wire
 from copies import Follower, falconer, start, with_admin_port
+from off_site import TOOLS, UPLOAD, issue
 
 pytestmark = [pytest.mark.falconer_only("ZooKeeper has no continuous backup"), pytest.mark.time_limit(240)]
-UPLOAD = servers.ROOT / "packaging/helm/falconer/files/upload.sh"
-TOOLS = prerequisites.OBJECT_STORE_TOOLS
 MINIO = servers.ROOT / "target/minio/bin/minio"
-
-
-def issue(directory):
-    falconer("certs", "init", "--dir", directory)
-    falconer("certs", "add", "zk1", "--host", "127.0.0.1", "--dir", directory)
-    falconer("certs", "add", "backup", "--dir", directory)
 
 
 def test_a_backup_follows_a_renewal_and_a_change_of_the_ca(make_server, tmp_path):

@@ -9,8 +9,7 @@ import time
 import pytest
 import servers
 import wire
-from copies import Follower, describe, falconer, now, responds, start, with_admin_port
-from test_backup_safety import read, write
+from copies import Follower, describe, falconer, now, read, responds, start, with_admin_port, write
 
 pytestmark = pytest.mark.falconer_only("these are Falconer's own commands")
 PROTECTED = [(31, "ip", "127.0.0.1"), (1, "world", "anyone")]

@@ -6,13 +6,13 @@ import re
 import shutil
 import subprocess
 
-import prerequisites
 import pytest
 import servers
 import tiers
 import wire
 from copies import falconer
 from directories import wait_for_segments
+from old_releases import run_release
 from release import succeed
 from sessions import end, kazoo_client
 from slow_links import SlowEnsemble, Speed
@@ -20,7 +20,6 @@ from slow_links import SlowEnsemble, Speed
 pytestmark = pytest.mark.falconer_only("its own files and peer protocol")
 
 NODE_BYTES = 500_000
-OLD_BINARY = prerequisites.release_binary("0.3.0")
 WITH_OLD_RELEASE = [tiers.UPGRADE, pytest.mark.needs("release-0.3.0")]
 
 
@@ -159,18 +158,13 @@ def restored_ensemble(stack, make_server, data):
     return ensemble
 
 
-def run_old_release(server):
-    command = server.falconer_command()
-    server.falconer_command = lambda: [OLD_BINARY, *command[1:]]
-
-
 @pytest.mark.time_limit(120)
 @pytest.mark.parametrize("old", [None, *(pytest.param(old, marks=WITH_OLD_RELEASE) for old in ["sender", "receiver"])])
 def test_a_snapshot_transfer_resumes_after_a_broken_link(stack, make_server, old):
     data = os.urandom(NODE_BYTES)
     ensemble = restored_ensemble(stack, make_server, data)
     for server in ensemble.servers if old == "sender" else []:
-        run_old_release(server)
+        run_release(server, "0.3.0")
     leader = ensemble.start().leader()
     empty = next(server for server in ensemble.servers if server is not leader)
     empty.kill()
@@ -180,7 +174,7 @@ def test_a_snapshot_transfer_resumes_after_a_broken_link(stack, make_server, old
     (empty.data_dir / "myid").write_text(myid)
     vars(empty).pop("falconer_command", None)
     if old == "receiver":
-        run_old_release(empty)
+        run_release(empty, "0.3.0")
     ensemble.speed.mbit_per_s, ensemble.speed.round_trip_ms = 100, 25
     empty.spawn()
     wire.eventually(lambda: any(path.stat().st_size > 30e6 for path in empty.data_dir.glob("snapshot.*")))

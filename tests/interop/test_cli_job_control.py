@@ -7,8 +7,8 @@ import signal
 from pathlib import Path
 
 import pytest
+from locked_programs import is_running, pid_in
 from test_cli import Cli
-from test_cli_locks import is_running, pid_in
 from wire import eventually
 
 CTRL_Z = b"\x1a"

@@ -6,10 +6,10 @@ import select
 import signal
 import subprocess
 from concurrent.futures import ThreadPoolExecutor, wait
-from pathlib import Path
 
 import prerequisites
 import pytest
+from locked_programs import is_running, pid_in
 from sessions import end, kazoo_client
 from test_cli import Cli
 from test_java import SOURCES, class_path
@@ -73,18 +73,6 @@ def other(request, server, kazoo):
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as process:
         yield CuratorContender(process)
         process.kill()
-
-
-def pid_in(cli, name):
-    file = cli.folder / name
-    return int(eventually(lambda: file.exists() and file.read_text()))
-
-
-def is_running(pid):
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rsplit(") ", 1)[1][0] != "Z"
-    except (FileNotFoundError, ProcessLookupError):
-        return False
 
 
 @pytest.mark.time_limit(120)

@@ -3,10 +3,10 @@
 import os
 import signal
 
+import bit_flips
 import drills
 import procedures
 import pytest
-import test_scrub
 import wire
 from directories import log_dir, read, remove, wait_for_service, wait_for_voters, write
 from drills import assert_exits, rebuild, status, wait_a_minute, wait_for_status
@@ -15,7 +15,7 @@ from procedures import assert_tolerates_a_failure, commands, install_empty_disk,
 
 pytestmark = drills.MARKS
 make_ensemble = procedures.make_ensemble
-make_scrubbed_ensemble = test_scrub.make_ensemble
+make_scrubbed_ensemble = bit_flips.make_ensemble
 
 CAN_STOP, WRITE_ID, WAIT = commands("repair-a-corrupt-server", "Replace a disk")
 STATUS, END_WARNING = commands("repair-a-corrupt-server", "Corrupt memory")
@@ -116,16 +116,16 @@ def test_two_disks_are_replaced_at_once(make_ensemble):
 def tie(make_scrubbed_ensemble):
     """Returns an ensemble, and its corrupt, its healthy and its stopped server. The corrupt one passes its scrub."""
     profile = "[replication]\nelection_timeout_ms = 6000\nleaderless_ms = 24000\n"
-    ensemble = make_scrubbed_ensemble(3, test_scrub.RARELY_MS, profile=profile)
+    ensemble = make_scrubbed_ensemble(3, bit_flips.RARELY_MS, profile=profile)
     corrupt = ensemble.leader()
-    healthy, stopped = test_scrub.followers(ensemble)
+    healthy, stopped = bit_flips.followers(ensemble)
     stopped.terminate()
-    with test_scrub.connected(corrupt) as client:
+    with bit_flips.connected(corrupt) as client:
         healthy.child.send_signal(signal.SIGSTOP)
         os.waitpid(healthy.pid, os.WUNTRACED)
-        written = client.set_async(test_scrub.PATH, VALUE)
-        wire.eventually(lambda: VALUE in test_scrub.first_log_bytes(corrupt))
-        assert test_scrub.flip_copies(corrupt, VALUE, 0)
+        written = client.set_async(bit_flips.PATH, VALUE)
+        wire.eventually(lambda: VALUE in bit_flips.first_log_bytes(corrupt))
+        assert bit_flips.flip_copies(corrupt, VALUE, 0)
         healthy.child.send_signal(signal.SIGCONT)
         written.get(30)
     assert "Start any stopped voters" in wait_for_status(corrupt, "has different data than server")
@@ -139,7 +139,7 @@ def restart(server):
 
 def has_correct_value(server):
     try:
-        return test_scrub.read(server) == VALUE
+        return bit_flips.read(server) == VALUE
     except ConnectionLoss:
         # A server that finds itself corrupt closes its connections, and a leader change can close the others'.
         return False
@@ -167,14 +167,14 @@ def test_a_difference_is_resolved(tie, mistake):
 
 
 def test_the_warning_of_a_repair_ends_only_on_its_server(make_scrubbed_ensemble):
-    ensemble = make_scrubbed_ensemble(3, test_scrub.OFTEN_MS)
-    corrupt, other = test_scrub.followers(ensemble)
-    test_scrub.flip(corrupt)
-    test_scrub.wait_for_repair(corrupt)
+    ensemble = make_scrubbed_ensemble(3, bit_flips.OFTEN_MS)
+    corrupt, other = bit_flips.followers(ensemble)
+    bit_flips.flip(corrupt)
+    bit_flips.wait_for_repair(corrupt)
     restart(corrupt)
     wait_for_service(corrupt)
     assert "repairs.json" in refusal(END_WARNING, other)
     assert "Test the machine's memory" in refusal(STATUS, corrupt)
     shell(END_WARNING, corrupt)
     assert "quarantined" not in run_on(STATUS, corrupt).stdout
-    assert [test_scrub.read(server) for server in ensemble.servers] == [test_scrub.VALUE] * 3
+    assert [bit_flips.read(server) for server in ensemble.servers] == [bit_flips.VALUE] * 3

@@ -7,9 +7,9 @@ import servers
 import wire
 from admin_client import request, wait_until_ready, with_admin_port
 from feed_consumer import ANN, POSITION, REVOKED, SETTINGS, ZXID, Consumer, connect, feed_record, last_zxid, metric, restore_watches
+from feed_stream import Stream
 from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
-from test_feed_http import Stream
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no change feed")
 

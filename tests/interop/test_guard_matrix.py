@@ -9,36 +9,23 @@ import pytest
 import servers
 import wire
 from admin_client import audit_lines, get_json, request, session_id, token, wait_for_audit, wait_until_ready, with_admin_port
+from guard_tables import ENTRIES, PAGE, QUERY, ROUTES, table
 from kazoo.security import make_digest_acl_credential
 from servers import four_letters
 from wire import boolean, i32, i64, string
 
 pytestmark = pytest.mark.falconer_only("these are Falconer's guards")
 
-PAGE = (servers.ROOT / "docs" / "security.md").read_text()
 ANN = [(31, "digest", make_digest_acl_credential("ann", "pw"))]
 SUPER_DIGEST = make_digest_acl_credential("super", "pw")
 ENFORCED = {"enforce.auth.enabled": "true", "enforce.auth.schemes": "digest"}
 SECRETS = (b"secret-name", b"secret-data", SUPER_DIGEST.split(":")[1].encode(), ANN[0][2].split(":")[1].encode())
 NEEDS_OPERATOR = ("Operator", "Backup", "Restore")
 AUTHENTICATION_REQUIRED = -124
-QUERY = "?path=/vault&text=secret&after=0-0&level=info&traceMask=1&id=0x7fff"
 # Failed logins are throttled by address.
 sources = (f"127.0.1.{number}" for number in itertools.cycle(range(1, 255)))
 
 
-def table(heading):
-    """Returns the rows of the first table of a section, without its header."""
-    section = PAGE.split(f"## {heading}\n")[1].split("\n##")[0]
-    return [[cell.strip() for cell in line.strip("|").split("|")] for line in section.splitlines() if line.startswith("| ")][1:]
-
-
-def quoted(cell):
-    return re.findall("`([^`]+)`", cell)
-
-
-ENTRIES = [(name, right) for right, names in table("Routes and commands") for name in quoted(names)]
-ROUTES = [(*name.split(), right) for name, right in ENTRIES if " " in name]
 COMMANDS = [(name, right) for name, right in ENTRIES if " " not in name]
 OPCODES = [(int(number), row[1]) for row in table("Opcodes") for number in re.findall(r"\((-?\d+)\)", row[0])]
 every_route = pytest.mark.parametrize(("method", "path", "right"), ROUTES)

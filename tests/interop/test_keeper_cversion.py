@@ -3,15 +3,16 @@
 import struct
 
 import keeper
+import prerequisites
 import pytest
 import servers
 import tiers
 import wire
 from copies import Follower, falconer, start, with_admin_port
+from migrations import restore
+from old_releases import run_release
 from sessions import end, kazoo_client
 from sites import MAIN, Sites, Writer
-from test_catch_up import OLD_BINARY, run_old_release
-from test_migration import restore
 
 pytestmark = pytest.mark.falconer_only("Keeper's behaviour")
 
@@ -123,7 +124,7 @@ def test_copies_keep_the_count_and_the_true_sequence_counter(replicas, make_serv
 def test_counting_and_priorities_wait_for_the_upgrade():
     sites = Sites("keeper", priorities={1: 5, 2: 0}, ids=MAIN)
     for server in sites.servers.values():
-        run_old_release(server)
+        run_release(server, "0.3.0")
 
     def upgrade(number):
         sites[number].terminate()
@@ -149,11 +150,11 @@ def test_counting_and_priorities_wait_for_the_upgrade():
 @pytest.mark.time_limit(120)
 def test_a_backup_that_is_upgraded_first_continues_through_the_new_format(make_server, tmp_path, monkeypatch):
     server = with_admin_port(make_server, {"keeper.enabled": "true"})
-    run_old_release(server)
+    run_release(server, "0.3.0")
     start(server)
     backup = [tmp_path / "backup", "--server", server.hosts, "--every", "1s"]
     with monkeypatch.context() as old_release:
-        old_release.setattr(servers, "BINARY", OLD_BINARY)
+        old_release.setattr(servers, "BINARY", prerequisites.release_binary("0.3.0"))
         with Follower(*backup) as follower:
             follower.wait_until_current()
             follower.stop()
@@ -176,11 +177,11 @@ def test_a_backup_that_is_upgraded_first_continues_through_the_new_format(make_s
 @pytest.mark.time_limit(120)
 def test_a_backup_that_is_upgraded_too_late_continues_in_its_directory(make_server, tmp_path, monkeypatch):
     server = with_admin_port(make_server, {"keeper.enabled": "true"})
-    run_old_release(server)
+    run_release(server, "0.3.0")
     start(server)
     backup = [tmp_path / "backup", "--server", server.hosts, "--every", "1s"]
     with monkeypatch.context() as old_release:
-        old_release.setattr(servers, "BINARY", OLD_BINARY)
+        old_release.setattr(servers, "BINARY", prerequisites.release_binary("0.3.0"))
         forgotten = Follower(*backup)
     with forgotten:
         forgotten.wait_until_current()

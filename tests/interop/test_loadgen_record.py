@@ -14,7 +14,7 @@ import servers
 import wire
 from loadgen_runs import loadgen, report
 from recordings import LOADGEN, recording
-from test_loadgen_traces import FAST, lines, port_of
+from trace_files import FAST, lines, port_of
 
 pytestmark = pytest.mark.falconer_only("the load generator is under test")
 FILTERED_LIST, CHECK_NOT_EXISTS, CREATE_IF_NOT_EXISTS, REMOVE_RECURSIVE = range(500, 504)

@@ -9,7 +9,7 @@ import wire
 from faulty_proxy import faulty
 from loadgen_runs import SHORT, loadgen, report
 from recordings import LOADGEN, recording
-from test_loadgen_traces import FAST, lines, port_of, write_trace
+from trace_files import FAST, lines, port_of, write_trace
 
 pytestmark = pytest.mark.falconer_only("the load generator is under test")
 UPDATES = 20

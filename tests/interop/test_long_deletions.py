@@ -6,7 +6,7 @@ import pytest
 import wire
 from admin_client import audit_lines, wait_for_audit, wait_until_ready, with_admin_port
 from feed_consumer import SETTINGS, connect
-from test_feed_http import Stream
+from feed_stream import Stream
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no change feed")
 

@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from test_targets import create, run
+from command_line import create, run
 
 pytestmark = pytest.mark.falconer_only("Apache ZooKeeper cannot list children in pages")
 

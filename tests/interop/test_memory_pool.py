@@ -13,7 +13,7 @@ import servers
 import test_tls
 import wire
 from attacks import framed
-from crowds import SETTINGS, Crowd, batches, failure_of
+from crowds import SETTINGS, Crowd, batches, failure_of, watch_megabyte
 from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionLoss, SystemZookeeperError
 from sessions import end
@@ -86,11 +86,6 @@ def start_ensemble(memory_limit, after_servers, mib):
 
 def watch_count(server):
     return int(servers.four_letters(server.port, b"mntr", 60).split("zk_watch_count")[1].split()[0])
-
-
-def watch_megabyte(connection, name):
-    paths = [f"/{connection.hello.session}-{name}-{number}".ljust(930, "x") for number in range(1000)]
-    connection.ok(wire.SET_WATCHES, wire.set_watches_record(0, exist=paths))
 
 
 @pytest.mark.parametrize("name", CROWDS)

@@ -15,8 +15,8 @@ import servers
 import wire
 from copies import SETTINGS, falconer
 from kazoo.security import make_acl
+from migrations import copying, restore, tree, verify
 from sessions import end, kazoo_client
-from test_migration import copying, restore, tree, verify
 
 pytestmark = [
     pytest.mark.also_in(part="uploads"),

@@ -9,10 +9,10 @@ import time
 import pytest
 import servers
 from kazoo.exceptions import SystemZookeeperError, ZookeeperError
+from server_lists import falconer, site  # noqa: F401
 from sessions import end, kazoo_client
 from test_disk import take_all_room
 from test_members import SUPER, until
-from test_server_lists import site  # noqa: F401
 
 # ruff: noqa: F811
 
@@ -30,10 +30,6 @@ def membership(server):
 
 def voters(server):
     return {number for number, role in membership(server).items() if role == "participant"}
-
-
-def falconer(server, *arguments):
-    return subprocess.run([servers.BINARY, *arguments, "--server", server.hosts], capture_output=True, text=True, timeout=60, check=False)
 
 
 def quarantines(server):

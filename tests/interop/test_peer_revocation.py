@@ -3,17 +3,17 @@
 import signal
 import subprocess
 
+import admission
 import pytest
 import servers
-import test_admission
 import wire
+from admission import falconer
+from certificate_checks import CONFIG
 from sessions import end, kazoo_client
-from test_admission import falconer
-from test_revocation_lists import CONFIG
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no ssl.quorum.crlFile")
 
-cluster = test_admission.cluster
+cluster = admission.cluster
 
 
 def publish(cluster, file, *revoked):

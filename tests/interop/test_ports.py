@@ -9,8 +9,8 @@ from contextlib import ExitStack, suppress
 import pytest
 import servers
 import wire
+from admin_client import read_to_end
 from copies import Follower, start, with_admin_port
-from test_admin_limits import read_to_end
 from test_learners import Cable
 from test_tls import FILES, shake_hands, tls_settings
 

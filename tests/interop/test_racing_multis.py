@@ -4,7 +4,7 @@ import re
 
 import pytest
 import servers
-from test_tuning import BASE, STAGES, close, connect, run_ns
+from tuned_servers import BASE, STAGES, close, connect, run_ns
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no such setting")
 

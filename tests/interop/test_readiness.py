@@ -14,10 +14,9 @@ import urllib.request
 
 import pytest
 import servers
+from server_lists import falconer, site  # noqa: F401
 from sessions import end, kazoo_client
 from test_members import until
-from test_one_mistake import falconer
-from test_server_lists import site  # noqa: F401
 
 # ruff: noqa: F811
 

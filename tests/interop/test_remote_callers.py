@@ -8,8 +8,8 @@ import pytest
 import servers
 import wire
 from admin_client import request, token, wait_until_ready, with_admin_port
+from guard_tables import QUERY, ROUTES
 from namespaces import add_address, isolated
-from test_guard_matrix import QUERY, ROUTES
 from test_tls import FILES, tls_settings
 
 pytestmark = pytest.mark.falconer_only("these are Falconer's guards")

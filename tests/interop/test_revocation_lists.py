@@ -7,11 +7,10 @@ import subprocess
 import pytest
 import servers
 import wire
-from test_trust_stores import responds
+from certificate_checks import CONFIG, responds
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no ssl.crlFile")
 
-CONFIG = "[ca]\ndefault_ca=it\n[it]\ndatabase={name}.index\ncrlnumber={name}.number\ndefault_md=sha256\ndefault_crl_days=9\n"
 UNUSABLE = {
     "empty": "no X509 CRL block",
     "root.crt": "no X509 CRL block",

@@ -9,8 +9,8 @@ import pytest
 from directories import read, write
 from drills import rebuild, rejoin, status, wait_a_minute
 from procedures import assert_is_fenced, refusal, shell
+from site_switch import AUTH, RECOVER, SWITCH, switch
 from sites import MAIN, STANDBY, SiteProxy, Sites, Writer
-from test_two_sites import AUTH, RECOVER, SWITCH, switch
 
 pytestmark = drills.MARKS
 

@@ -11,7 +11,7 @@ import wire
 from copies import falconer
 from old_leader import held_leader
 from takeover import Shadow
-from test_takeover_faults import crash_everything_before, ensembles, intercepted_control, serve, switch
+from takeover_steps import crash_everything_before, ensembles, intercepted_control, serve, switch
 
 pytestmark = [
     pytest.mark.also_in(part="takeovers"),

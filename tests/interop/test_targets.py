@@ -10,13 +10,12 @@ import pty
 import socket
 import subprocess
 import threading
-from contextlib import contextmanager
 
 import prerequisites
 import pytest
 import servers
 import tiers
-from kazoo.client import KazooClient
+from command_line import connected, create, run
 from namespaces import isolated
 from test_admin import wait_for
 
@@ -27,35 +26,10 @@ CERTIFICATES = servers.ROOT / "tests" / "tls"
 TLS_CA = ("--tls-ca", CERTIFICATES / "ca.pem")
 
 
-def run(*words, code=0, **variables):
-    """Returns standard output, or standard error if the command is expected to fail."""
-    environment = {**os.environ, "XDG_CONFIG_HOME": "/nonexistent", **variables}
-    command = [str(servers.BINARY), *map(str, words)]
-    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60, env=environment, check=False)
-    assert done.returncode == code, (words, done.returncode, done.stdout, done.stderr)
-    return done.stdout if code == 0 else done.stderr
-
-
-@contextmanager
-def connected(hosts):
-    client = KazooClient(hosts, timeout=10)
-    client.start()
-    try:
-        yield client
-    finally:
-        client.stop()
-        client.close()
-
-
 def names(server):
     with connected(server.hosts) as client:
         client.sync("/")
         return sorted(set(client.get_children("/")) - {"zookeeper"})
-
-
-def create(server, path):
-    with connected(server.hosts) as client:
-        client.create(path, makepath=True)
 
 
 @pytest.fixture

@@ -1,12 +1,11 @@
 """A trust store entry that is not a CA authenticates only itself, and only while it is valid, wherever a trust store is used."""
 
-import socket
-import ssl
 import subprocess
 import time
 
 import pytest
 import servers
+from certificate_checks import responds
 
 pytestmark = pytest.mark.falconer_only("uses Falconer's command line")
 
@@ -42,19 +41,6 @@ def start():
     yield start
     for server in started:
         server.remove()
-
-
-def responds(port, certificate, request):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    context.load_cert_chain(certificate)
-    with socket.create_connection(("127.0.0.1", port), timeout=10) as plain:
-        try:
-            with context.wrap_socket(plain) as tls:
-                tls.sendall(request)
-                return tls.recv(100) != b""
-        except (ssl.SSLError, ConnectionError):
-            return False
 
 
 def accepted(server, certificate):

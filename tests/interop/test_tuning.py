@@ -7,30 +7,16 @@ import time
 import pytest
 import servers
 import wire
-from kazoo.client import KazooClient
+from tuned_servers import APPLY, BASE, STAGES, close, connect, run_ns
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no such settings")
 
-APPLY = {"tuning.apply": "dedicated"}
-STAGES = APPLY | {"threads.pipeline": "dedicated"}
 BATCHING = {"tuning.commit_window_us": 500, "tuning.wake_window_us": 500}
 POLLING = {"tuning.poll_us": 200, "tuning.napi_busy_poll_us": 50}
-BASE = {"tickTime": 2000, "4lw.commands.whitelist": "*", "admin.enableServer": "false", "znode.container.checkIntervalMs": 200}
 # One such value makes a batch large enough for the apply stage.
 VALUE = b"v" * 20_000
 # Runs a command as another user that can still access root's files.
 UNPRIVILEGED = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "--inh-caps=+dac_override", "--ambient-caps=+dac_override"]
-
-
-def connect(hosts):
-    client = KazooClient(hosts, timeout=20)
-    client.start(20)
-    return client
-
-
-def close(client):
-    client.stop()
-    client.close()
 
 
 def dependent_writes(client, parent, count):
@@ -49,10 +35,6 @@ def dependent_writes(client, parent, count):
 def assert_written(client, parent, count):
     assert sorted(map(int, client.get_children(parent))) == list(range(0, count, 2))
     assert client.exists(parent).version == count
-
-
-def run_ns(server, thread):
-    return int(server.threads("schedstat")[thread][0])
 
 
 def test_racing_writes_are_validated_against_the_current_tree(make_server):

@@ -11,14 +11,12 @@ from copies import falconer
 from directories import read, write
 from on_call import frozen
 from procedures import assert_is_fenced, blocks, commands, shell
+from site_switch import AUTH, DISCARD, RECOVER, STATUS, switch
 from sites import MAIN, STANDBY, Sites, Writer
 
 pytestmark = [pytest.mark.slow, pytest.mark.falconer_only("Falconer's own procedures"), pytest.mark.time_limit(240)]
 
-SWITCH, MEMBERS = commands("two-sites", "Planned switch")
-STATUS, RECOVER, DISCARD = commands("two-sites", "Unplanned switch")
 (DISCARD_OLD,) = commands("two-sites", "Return")
-AUTH = "digest:super:secret"
 KINDS = ["list", "reconfig", "keeper"]
 
 
@@ -29,20 +27,6 @@ def status(server):
 def priorities(server):
     rows = map(json.loads, falconer("members", "--json", "--server", server.hosts).stdout.splitlines())
     return {row["id"]: row["priority"] for row in rows}
-
-
-def switch(sites, voters, observers):
-    """Makes a planned switch to the site of `voters`."""
-    sites.configure(sites.servers, voters)
-    if sites.kind == "reconfig":
-        command = re.sub(r"'(\d)=\S+'", lambda line: f"'{line[1]}={sites.line(int(line[1]), int(line[1]) in voters)}'", SWITCH)
-        shell(command, sites[1], FALCONER_AUTH=AUTH)
-    elif sites.kind == "list":
-        for number in sites.servers:
-            sites[number].terminate()
-            sites.start([number])
-    sites.wait_for_roles(voters, observers)
-    sites.until(lambda: re.search(rf"^[{voters[0]}-{voters[-1]}] +leader", shell(MEMBERS, sites[1]), re.MULTILINE))
 
 
 @pytest.mark.parametrize("kind", KINDS)

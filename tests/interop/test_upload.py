@@ -8,7 +8,7 @@ import subprocess
 import pytest
 import tiers
 from copies import Follower, falconer, start, with_admin_port
-from test_backup_sites import TOOLS, UPLOAD
+from off_site import TOOLS, UPLOAD
 
 pytestmark = [
     pytest.mark.falconer_only("ZooKeeper has no continuous backup"),
