@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Sourced by .ci/run and .ci/long. FALCONER_WAIVE names the prerequisites whose tests may be skipped; see tests/interop/prerequisites.py.
+# Sourced by .ci/run and .ci/long. FALCONER_WAIVE names the prerequisites whose tests may be skipped; see tests/README.md.
 
 # The Rust tests have their own variable, because a plain `cargo test` must pass without root.
 case ,${FALCONER_WAIVE:-}, in

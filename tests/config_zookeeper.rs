@@ -1,6 +1,6 @@
 //! Tests of what ZooKeeper tolerates in a configuration, of Java system properties, of the check
 //! that every listener provides every requested protection, and of secrets in output.
-//! tests/interop/test_field_configs.py makes the comparisons with Java and bash.
+//! tests/interop/configuration/test_field_configs.py makes the comparisons with Java and bash.
 
 use falconer::config::{ConfigSources, LoadOptions, LoadedConfig, SETTINGS, load_with};
 use std::os::unix::fs::PermissionsExt;

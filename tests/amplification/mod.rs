@@ -3,8 +3,8 @@
 //!
 //! `requests` covers the client protocol on the real state machines, and `inputs` covers handshakes
 //! and configuration files. Both take their entry points from the code, and fail for one without a
-//! case. `tests/interop/test_amplification.py` covers the HTTP routes and four-letter commands,
-//! which need a running server.
+//! case. `tests/interop/resources/test_amplification.py` covers the HTTP routes and four-letter
+//! commands, which need a running server.
 
 mod inputs;
 mod meter;

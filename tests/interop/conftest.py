@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
+sys.path[:0] = [str(Path(__file__).parent), str(Path(__file__).parent / "support")]
 pytest.register_assert_rewrite("admission", "bit_flips", "command_line", "feed_consumer", "feed_stream", "loadgen_runs", "migrations")
 pytest.register_assert_rewrite("procedures", "server_lists", "takeover_steps")
 

@@ -1,5 +1,5 @@
-//! Loads configurations in Keeper's formats. `tests/interop/test_keeper.py` starts servers from
-//! them.
+//! Loads configurations in Keeper's formats. `tests/interop/clickhouse/test_keeper.py` starts
+//! servers from them.
 
 use crate::{ConfigSources, LoadOptions, LoadedSettings, load_with};
 

@@ -15,7 +15,6 @@ import json
 import os
 import re
 import subprocess
-import sys
 import threading
 import time
 from pathlib import Path
@@ -128,7 +127,7 @@ class Soak:
         home = self.site.home
         watched = home / "watched"
         watched.write_text("".join(f"{path}\n" for table in range(WATCHED_TABLES) for path in production.part_paths(table)))
-        python = [sys.executable, Path(__file__).with_name("soak_clients.py")]
+        python = [servers.ROOT / "tests/interop/run", "soak_clients"]
         commands = {
             "curator": self.site.java_command("CuratorSoak", self.hosts, watched),
             "kazoo": [*python, "kazoo", self.hosts, json.dumps(self.site.kazoo_options())],

@@ -41,7 +41,7 @@ NODES = int(os.environ.get("TAKEOVER_NODES", "1000000"))
 @contextmanager
 def curator(hosts):
     """Yields a function that makes a default Curator client write, and returns its session id."""
-    source = Path(__file__).parent / "java" / "DefaultCurator.java"
+    source = Path(__file__).parents[1] / "java" / "DefaultCurator.java"
     command = ["java", *QUICK_JVM, "-XX:+UseSerialGC", "-cp", f"{servers.CLASSPATH}/*", source, hosts]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
 

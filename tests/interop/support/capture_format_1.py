@@ -1,6 +1,6 @@
 """Writes tests/releases/format-1.tar.xz with the binary of commit 3e4d1ca, which writes data format version 1:
 
-    FALCONER_BIN=/path/to/3e4d1ca/falconer target/interop-venv/bin/python tests/interop/capture_format_1.py
+    FALCONER_BIN=/path/to/3e4d1ca/falconer tests/interop/run capture_format_1
 
 That commit has no backup command. A full backup has the format of a snapshot, so the fixture's backup is a snapshot of the whole tree.
 Needs GNU tar, xz and fallocate.

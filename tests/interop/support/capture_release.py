@@ -1,6 +1,6 @@
 """Writes the fixtures of a release to tests/releases/VERSION, using that release's binary:
 
-    FALCONER_BIN=/path/to/falconer target/interop-venv/bin/python tests/interop/capture_release.py VERSION SETTINGS_PAGE
+    FALCONER_BIN=/path/to/falconer tests/interop/run capture_release VERSION SETTINGS_PAGE
 
 SETTINGS_PAGE is the page of that release's manual with the generated table of settings. Needs GNU tar, xz and fallocate.
 """

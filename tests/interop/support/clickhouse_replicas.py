@@ -1,6 +1,8 @@
 """Two replicas of Debian's clickhouse-server on loopback, with one replicated table.
 
-As a program, it inserts into both replicas and checks that they agree: clickhouse_replicas.py HOST:PORT,... [INSERTS] [WRITERS]
+As a program, it inserts into both replicas and checks that they agree:
+
+    tests/interop/run clickhouse_replicas HOST:PORT,... [INSERTS] [WRITERS]
 """
 
 import http.client

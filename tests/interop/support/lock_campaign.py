@@ -1,6 +1,6 @@
 """Injects faults while locks are held through the faulty server, and counts the times that a lock has two holders.
 
-    lock_campaign.py [--faults N] [--ensembles N] [--seed N]
+    tests/interop/run lock_campaign [--faults N] [--ensembles N] [--seed N]
 
 It needs root. With ZOOKEEPER_ORACLE=1 it measures ZooKeeper, and always succeeds.
 """

@@ -20,7 +20,7 @@ JOB = ["sh", "-c", "echo $$; exec sleep 300"]
 
 
 def java(name, *arguments):
-    source = Path(__file__).parent / "java" / f"{name}.java"
+    source = Path(__file__).parents[1] / "java" / f"{name}.java"
     return ["java", "-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp", f"{servers.CLASSPATH}/*", source, *arguments]
 
 

@@ -2,8 +2,8 @@
 
 As a program, it runs one of them on a new Apache ZooKeeper:
 
-    recordings.py clickhouse|curator FILE       writes an anonymised trace
-    recordings.py zookeeper_log FILE            writes that table of ClickHouse, compressed; needs `.ci/install clickhouse`
+    tests/interop/run recordings clickhouse|curator FILE       writes an anonymised trace
+    tests/interop/run recordings zookeeper_log FILE            writes that table of ClickHouse, compressed; needs `.ci/install clickhouse`
 """
 
 import contextlib
@@ -53,7 +53,7 @@ def clickhouse(hosts: str, inserts: int = 800) -> None:
 
 def curator(hosts: str, updates: int = 40, pause_ms_max: int = 39) -> float:
     """Returns the seconds that the work took, without the start of the JVM."""
-    source = Path(__file__).with_name("java") / "CuratorTraffic.java"
+    source = Path(__file__).parents[1] / "java" / "CuratorTraffic.java"
     command = ["java", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp", f"{servers.CLASSPATH}/*", str(source), hosts]
     command += [str(updates), str(pause_ms_max)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)

@@ -1,5 +1,5 @@
-//! Tests of a superblock that is older than the log. tests/interop/test_directories.py mixes the
-//! files of real servers.
+//! Tests of a superblock that is older than the log. tests/interop/recovery/test_directories.py
+//! mixes the files of real servers.
 
 use super::sync_driver::log;
 use crate::log::LogConfig;

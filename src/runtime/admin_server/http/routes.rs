@@ -311,8 +311,8 @@ mod tests {
             .map_or("POST", |(_, name)| name)
     }
 
-    /// `tests/interop/test_guard_matrix.py` checks every entry of the documented table against a
-    /// running server.
+    /// `tests/interop/security/test_guard_matrix.py` checks every entry of the documented table
+    /// against a running server.
     #[test]
     fn the_documented_rights_are_those_of_the_code() {
         let page = include_str!("../../../../docs/security.md");
