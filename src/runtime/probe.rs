@@ -48,7 +48,7 @@ pub enum ProbeError {
     Other(io::Error),
 }
 
-/// The cost of running without io_uring, for use in messages. docs/internals/benchmarks.md has the
+/// The cost of running without io_uring, for use in messages. docs/performance.md has the
 /// measurements.
 pub const EPOLL_COST: &str = "can use more CPU per write";
 

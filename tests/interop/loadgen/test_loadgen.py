@@ -94,7 +94,7 @@ def test_man_pages_cover_the_commands(tmp_path):
 @pytest.mark.time_limit(600)
 def test_the_tuning_walk_through_runs_as_printed(tmp_path):
     """Runs in its own network and process namespaces, because the guide uses fixed ports."""
-    section = (servers.ROOT / "tuning" / "README.md").read_text().split("## Measure, change, compare")[1].split("\n## ")[0]
+    section = (servers.ROOT / "docs/operating/tune.md").read_text().split("## Measure, change, compare")[1].split("\n## ")[0]
     script = "\n".join(line.strip() for line in section.splitlines() if line.startswith(" " * 7))
     (tmp_path / "falconer").symlink_to(servers.BINARY)
     (tmp_path / "falconer-loadgen").symlink_to(LOADGEN)
