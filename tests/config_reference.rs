@@ -1,12 +1,12 @@
-//! Keeps the generated reference pages equal to the code, and checks each row of the page about
-//! zoo.cfg keys by loading a file with that key. `UPDATE=1 cargo test --test main config_reference`
+//! Keeps the generated reference pages equal to the code, and checks what they say about each
+//! zoo.cfg key by loading a file with that key. `UPDATE=1 cargo test --test main config_reference`
 //! rewrites the pages.
 //!
 //! zookeeper_keys.txt has the page's headings and keys: those in ZooKeeper's administrator's guide,
 //! those that the classes of ZooKeeper 3.9.3 read, and Falconer's own.
 
 use falconer_runtime::config::settings_reference::settings_by_subject;
-use falconer_runtime::config::zoo_reference::zoo_key_table;
+use falconer_runtime::config::zoo_reference::{property_exceptions, zoo_key_table};
 use falconer_runtime::config::{
     ConfigError, ConfigSources, LoadOptions, LoadedSettings, SETTINGS, load_with,
 };
@@ -42,15 +42,32 @@ fn assert_current(name: &str, marker: &str, wanted: &str) {
     }
 }
 
+/// Returns the headings of zookeeper_keys.txt, each with its keys.
+fn key_groups() -> impl Iterator<Item = (&'static str, Vec<&'static str>)> {
+    let groups = include_str!("zookeeper_keys.txt").split("# ").skip(1);
+    groups.map(|group| {
+        let (heading, keys) = group.split_once('\n').unwrap();
+        (heading, keys.split_whitespace().collect())
+    })
+}
+
+fn all_keys() -> Vec<&'static str> {
+    key_groups().flat_map(|(_, keys)| keys).collect()
+}
+
 /// Returns the generated part of zoo-cfg.md.
 fn zoo_tables() -> String {
     let mut text = String::new();
-    for group in include_str!("zookeeper_keys.txt").split("# ").skip(1) {
-        let (heading, keys) = group.split_once('\n').unwrap();
-        let table = zoo_key_table(keys.split_whitespace()).expect("a key that the server knows");
-        text += &format!("\n## {heading}\n\n{table}");
+    for (heading, keys) in key_groups() {
+        let table = zoo_key_table(keys).expect("a key that the server knows");
+        if !table.is_empty() {
+            text += &format!("\n## {heading}\n\n{table}");
+        }
     }
-    text
+    text + "\n## Keys as system properties\n\n\
+        A key also works as a [system property](../operating/configure.md#java-system-properties) \
+        with the prefix `zookeeper.`. The exceptions are those of ZooKeeper:\n\n"
+        + &property_exceptions(&all_keys())
 }
 
 #[test]
@@ -60,12 +77,12 @@ fn the_page_of_settings_is_current() {
 
 #[test]
 fn the_page_of_zoo_cfg_keys_is_current() {
-    let tables = zoo_tables();
+    let keys = all_keys();
     for setting in SETTINGS.iter().filter(|setting| !setting.zoo.is_empty()) {
         let key = setting.zoo;
-        assert!(tables.contains(&format!("| `{key}`")), "{key} has no row");
+        assert!(keys.contains(&key), "zookeeper_keys.txt lacks {key}");
     }
-    assert_current("zoo-cfg.md", "keys", &tables);
+    assert_current("zoo-cfg.md", "keys", &zoo_tables());
 }
 
 /// A directory for a zoo.cfg and the files that its keys name. `DIR` in a text stands for its path.
@@ -233,24 +250,38 @@ fn is_refused(dir: &ConfigDir, key: &str, details: &str) -> bool {
 #[test]
 fn every_zoo_cfg_key_is_treated_as_its_row_says() {
     let dir = ConfigDir::new();
-    let tables = zoo_tables();
-    let is_true = |row: &&str| {
-        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-        let key = cells[1].split('`').nth(1).unwrap();
-        let details = cells[3];
-        match cells[2] {
-            "Honoured" => is_honoured(&dir, key, details),
-            "Ignored" => is_ignored(&dir, key, Some(details)),
-            "Ignored silently" => is_ignored(&dir, key, None),
-            "Refused" => is_refused(&dir, key, details),
-            other => panic!("unknown treatment: {other}"),
+    let mut checked = Vec::new();
+    let mut wrong = Vec::new();
+    let mut record = |key: &str, is_true: bool| {
+        checked.push(key.to_owned());
+        if !is_true {
+            wrong.push(key.to_owned());
         }
     };
-    let rows: Vec<&str> = tables
-        .lines()
-        .filter(|row| row.starts_with("| `"))
-        .collect();
-    assert!(rows.len() > 250);
-    let wrong: Vec<&str> = rows.into_iter().filter(|row| !is_true(row)).collect();
+
+    for setting in SETTINGS.iter().filter(|setting| !setting.zoo.is_empty()) {
+        record(setting.zoo, can_set(&dir, setting.zoo, setting.key));
+    }
+    for row in zoo_tables().lines().filter(|row| row.starts_with("| `")) {
+        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+        let details = cells[3];
+        for key in cells[1].split('`').skip(1).step_by(2) {
+            let is_true = match cells[2] {
+                "Honoured" => is_honoured(&dir, key, details),
+                "Ignored" => is_ignored(&dir, key, Some(details)),
+                "Ignored silently" => is_ignored(&dir, key, None),
+                "Refused" => is_refused(&dir, key, details),
+                other => panic!("unknown treatment: {other}"),
+            };
+            record(key, is_true);
+        }
+    }
     assert!(wrong.is_empty(), "{wrong:#?}");
+
+    // Each key has exactly one row, on one of the two pages.
+    let mut keys = all_keys();
+    keys.sort_unstable();
+    checked.sort_unstable();
+    assert!(keys.len() > 250);
+    assert_eq!(checked, keys);
 }

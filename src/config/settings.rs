@@ -113,8 +113,7 @@ declare_settings! {
         /// Apply `client.connections_per_address_max` to loopback addresses too.
         limit_loopback: bool = false, SWITCH;
         /// Maximum size of a request in bytes, which also limits the data of a node. A larger
-        /// request closes the connection. Above 8 MiB the data moves to format version 4, which
-        /// release 0.1.0 cannot read.
+        /// request closes the connection. Above 8 MiB the data moves to format version 4.
         #[zoo = "jute.maxbuffer"]
         frame_bytes_max: usize = limits::FRAME_BYTES_MAX, number(1024, FRAME_BYTES_CEILING as u64);
         /// Maximum number of requests in flight on this server. Above it, the server stops reading
@@ -309,7 +308,7 @@ declare_settings! {
         init_limit_ticks: u32 = 10, number(1, 1_000_000);
         /// Ticks without an acknowledgement after which a follower that had caught up must
         /// synchronize again. Does not apply while its disk is full. Also the longest election
-        /// timeout, and the longest that a follower can delay a session's expiry.
+        /// timeout.
         #[zoo = "syncLimit"]
         sync_limit_ticks: u32 = 5, number(1, 1_000_000);
         /// Listen for peers on all addresses instead of only this server's address in the
@@ -600,7 +599,7 @@ declare_settings! {
     keeper: KeeperSection {
         /// Stand in for ClickHouse Keeper: allow its larger transactions and its node names, and
         /// use its forms of `mntr`, `dirs` and the metrics. On with a Keeper configuration. Set it
-        /// on every server, once all run release 0.3.0 or later.
+        /// on every server.
         enabled: bool = false, SWITCH;
         /// This server's zone, which ClickHouse reads from `/keeper/availability_zone` to prefer
         /// nearby servers.

@@ -23,7 +23,7 @@ const SUBJECTS: &[(&str, &[&str])] = &[
 ];
 
 /// Returns the heading under which the page lists the setting `key`.
-pub(crate) fn subject(key: &str) -> &'static str {
+fn subject(key: &str) -> &'static str {
     let (section, _) = key.split_once('.').expect("every key has a section");
     let (heading, _) = SUBJECTS
         .iter()
@@ -32,10 +32,10 @@ pub(crate) fn subject(key: &str) -> &'static str {
     heading
 }
 
-/// Returns a Markdown link to a heading of `page`.
-pub(crate) fn link(text: &str, page: &str, heading: &str) -> String {
+/// Returns a Markdown link to a heading of the page.
+fn link(heading: &str) -> String {
     let anchor = heading.to_lowercase().replace(' ', "-");
-    format!("[{text}]({page}#{anchor})")
+    format!("[{heading}](#{anchor})")
 }
 
 /// Returns a list of the subjects, and a heading and a table for each.
@@ -44,7 +44,7 @@ pub fn settings_by_subject() -> String {
     let mut tables = String::new();
     for (heading, sections) in SUBJECTS {
         let names: Vec<String> = sections.iter().map(|name| format!("`{name}.*`")).collect();
-        contents += &format!("* {}: {}\n", link(heading, "", heading), names.join(", "));
+        contents += &format!("* {}: {}\n", link(heading), names.join(", "));
         let settings = SETTINGS
             .iter()
             .filter(|setting| subject(setting.key) == *heading);

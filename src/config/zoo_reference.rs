@@ -4,30 +4,49 @@
 use crate::builder::Protection;
 use crate::known::{self, NoEffect};
 use crate::settings::SETTINGS;
-use crate::settings_reference::{link, subject};
 
-/// Returns a Markdown table of what the server does with each of `keys`, or the first key that it
-/// does not know.
+/// Returns a Markdown table of what the server does with `keys`, or the first key that it does not
+/// know. Keys with the same treatment share a row. A key that is another name for a setting has no
+/// row, because the table of settings lists it. Without rows, the result is empty.
 pub fn zoo_key_table<'a>(keys: impl IntoIterator<Item = &'a str>) -> Result<String, &'a str> {
+    let mut rows: Vec<(Vec<&str>, (&str, String))> = Vec::new();
+    for key in keys.into_iter().filter(|key| !names_a_setting(key)) {
+        let description = describe(key).ok_or(key)?;
+        match rows.iter_mut().find(|(_, shared)| *shared == description) {
+            Some((sharing, _)) => sharing.push(key),
+            None => rows.push((vec![key], description)),
+        }
+    }
+    if rows.is_empty() {
+        return Ok(String::new());
+    }
+
     let mut text = String::from("| Key | Treatment | Details |\n|---|---|---|\n");
-    for key in keys {
-        let (treatment, details) = describe(key).ok_or(key)?;
-        text += &format!("| `{key}`{} | {treatment} | {details} |\n", mark(key));
+    for (keys, (treatment, details)) in rows {
+        text += &format!("| {} | {treatment} | {details} |\n", quoted(keys));
     }
     Ok(text)
 }
 
-/// Marks a key that has an effect, but not as a system property with the prefix `zookeeper.`.
-fn mark(key: &str) -> &'static str {
-    if !known::has_effect(key) {
-        ""
-    } else if known::is_file_only(key) {
-        " (file only)"
-    } else if known::is_unprefixed(key) {
-        " (no prefix)"
-    } else {
-        ""
-    }
+/// Returns a Markdown list of those `keys` that have an effect, but not as a system property with
+/// the prefix `zookeeper.`.
+pub fn property_exceptions(keys: &[&str]) -> String {
+    let effective = || keys.iter().copied().filter(|key| known::has_effect(key));
+    let unprefixed = quoted(effective().filter(|key| known::is_unprefixed(key)));
+    let file_only = quoted(effective().filter(|key| known::is_file_only(key)));
+    format!(
+        "* These properties have no prefix: {unprefixed}.\n\
+         * These keys have no effect in the environment or in `java.env`: {file_only}.\n"
+    )
+}
+
+fn names_a_setting(key: &str) -> bool {
+    SETTINGS.iter().any(|setting| setting.zoo == key)
+}
+
+fn quoted<'a>(keys: impl IntoIterator<Item = &'a str>) -> String {
+    let keys: Vec<String> = keys.into_iter().map(|key| format!("`{key}`")).collect();
+    keys.join(", ")
 }
 
 /// Returns the treatment of a key, and its details.
@@ -44,11 +63,6 @@ fn describe(key: &str) -> Option<(&'static str, String)> {
 }
 
 fn effect(key: &str) -> Option<String> {
-    if let Some(setting) = SETTINGS.iter().find(|setting| setting.zoo == key) {
-        let name = format!("`{}`", setting.key);
-        let target = link(&name, "settings.md", subject(setting.key));
-        return Some(format!("Sets {target}."));
-    }
     if known::is_membership(key) && known::has_effect(key) {
         return Some("Sets `ensemble.servers`.".into());
     }
