@@ -1,12 +1,12 @@
-//! Checks that docs/internals/compatibility-tests.md has a row for every trap number, that every
-//! row names a test that exists, and that the reference describes the traps whose rows link to it.
+//! Checks that tests/compatibility.md has a row for every trap number, that every row names a test
+//! that exists, and that the reference describes the traps whose rows link to it.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
 const TRAPS: usize = 85;
-const PAGE: &str = "docs/internals/compatibility-tests.md";
+const PAGE: &str = "tests/compatibility.md";
 
 fn text(file: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(file);

@@ -1,6 +1,6 @@
 //! The deterministic simulator: runs an ensemble's production state machines and formats in one
 //! process, with simulated queues, sockets, disks and clocks driven by a seed.
-//! docs/internals/simulator.md lists the faults and the checks.
+//! src/sim/README.md lists the faults and the checks.
 
 mod archive;
 pub mod checker;

@@ -1,6 +1,5 @@
-//! Corrupts data files and checks how each server recovers at its next start.
-//! docs/internals/fault-testing.md describes the same cases. The last two tests corrupt all servers
-//! at once.
+//! Corrupts data files and checks how each server recovers at its next start. The last two tests
+//! corrupt all servers at once.
 
 use crate::load::Load;
 use crate::process::SERVING;

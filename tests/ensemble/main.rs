@@ -1,7 +1,7 @@
 //! Fault tests with real server processes and clients: kills, pauses, partitions, power loss and
-//! disk faults under write load. docs/internals/fault-testing.md lists them. They run one at a time
-//! because they share the machine. A test that the machine cannot run is reported as ignored, with
-//! the reason.
+//! disk faults under write load. tests/ensemble/README.md lists them. They run one at a time because
+//! they share the machine. A test that the machine cannot run is reported as ignored, with the
+//! reason.
 
 #[path = "../process/mod.rs"]
 mod process;

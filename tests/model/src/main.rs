@@ -1,5 +1,5 @@
 //! Checks the real replication state machine exhaustively, within bounds.
-//! docs/internals/specification.md describes the method.
+//! tests/model/README.md describes the method.
 //!
 //! ```text
 //! falconer-model small|large|NAME...   explores these bounds, and fails at the first violation

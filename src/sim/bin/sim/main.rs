@@ -1,4 +1,4 @@
-//! `cargo sim --seed N` runs simulated ensembles under faults; see docs/internals/simulator.md. At
+//! `cargo sim --seed N` runs simulated ensembles under faults; see src/sim/README.md. At
 //! the first violation it reports the seed, the invariant and the shortest failing plan, and exits
 //! with code 1. With debug assertions, `--mutants` checks that each known bug is detected.
 
