@@ -1,5 +1,5 @@
-//! Checks that tests/compatibility.md has a row for every trap number, that every row names a test
-//! that exists, and that the reference describes the traps whose rows link to it.
+//! Checks that tests/compatibility.md has a row for every trap number, and that every row names a
+//! test that exists.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -86,7 +86,6 @@ fn defines(source: &str, test: &str) -> bool {
 fn every_trap_has_its_row_and_every_test_exists() {
     let page = text(PAGE);
     let files = files(&page);
-    let reference = text("docs/reference/compatibility.md");
     let mut traps = Vec::new();
     for row in page.lines().filter(|line| {
         line.starts_with("| ") && !line.starts_with("| trap") && !line.starts_with("| input")
@@ -98,8 +97,7 @@ fn every_trap_has_its_row_and_every_test_exists() {
         assert_eq!(missing(shown, &files), Vec::<String>::new(), "{name}");
         assert!(shown.contains('`'), "{name} names no test");
         if name.starts_with('T') {
-            let is_described = reference.contains(&format!("| {name} |"));
-            assert_eq!(is_described, behaviour.starts_with('['), "{name}");
+            assert!(behaviour.ends_with('.'), "{name} is not described");
             traps.push(name.to_owned());
         }
     }

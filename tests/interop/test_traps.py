@@ -1,5 +1,5 @@
 """What surprises those who write a server for ZooKeeper's clients, as far as only a real socket, a restart or a real ZooKeeper
-beside it can show it. The table of all of it is docs/reference/compatibility.md. Refuses to repeat what the other files here say.
+beside it can show it. The table of all of it is tests/compatibility.md. Refuses to repeat what the other files here say.
 """
 
 import pytest

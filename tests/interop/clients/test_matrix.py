@@ -40,7 +40,7 @@ NEED_SHORT_SESSIONS = {
     "c": "testPing|testAuth|testRemoveWatchers|test.*WatcherAutoReset.*",
 }
 TIME_LIMIT_S = 1800 if IS_FULL else 240
-# These expect an oversized request to close the connection without a response (T49 in docs/reference/compatibility.md).
+# These expect an oversized request to close the connection without a response (T49 in tests/compatibility.md).
 DEVIATIONS = ["test_create_large_value", "testBigAsyncMulti"]
 # These expect a client to have no identity but the one that it adds. SASL and a certificate give it another, on ZooKeeper too.
 NEED_ANONYMITY = ["plain_access", "testAuth", "test_create_makepath_incompatible_acls"]
