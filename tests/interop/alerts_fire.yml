@@ -34,6 +34,7 @@ tests:
       - { series: 'falconer_sessions_refused{job="falconer",instance="b"}', values: "0x30" }
       - { series: 'falconer_watches_refused{job="falconer",instance="b"}', values: "0x30" }
       - { series: 'falconer_certificate_days_left{job="falconer",instance="b"}', values: "9x30" }
+      - { series: 'falconer_start_time_seconds{job="falconer",instance="b"}', values: "0+60x30" }
       - { series: 'digest_mismatches_count{job="falconer",instance="b"}', values: "1x30" }
       - { series: 'falconer_tree_repairs{job="falconer",instance="b"}', values: "0x10 1x20" }
       - { series: 'falconer_differing_peers{job="falconer",instance="b"}', values: "1x30" }
@@ -49,6 +50,7 @@ tests:
           - { labels: '{alertname="FalconerDegraded"}', value: 1 }
           - { labels: '{alertname="FalconerClientsLockedOut"}', value: 1 }
           - { labels: '{alertname="FalconerDown"}', value: 1 }
+          - { labels: '{alertname="FalconerCrashLoop"}', value: 1 }
           - { labels: '{alertname="FalconerNotServing"}', value: 1 }
           - { labels: '{alertname="FalconerNoLeader"}', value: 1 }
           - { labels: '{alertname="FalconerSlowDisk"}', value: 1 }

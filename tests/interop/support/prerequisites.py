@@ -82,6 +82,7 @@ PREREQUISITES = {
     "c-client": Prerequisite(lambda: (TARGET / "c-client/cli").exists() and stepwise.CClient.library(), "run .ci/install c-client"),
     "kerberos": Prerequisite(lambda: not kdc.missing() and importlib.util.find_spec("kerberos"), "run .ci/install kerberos"),
     "prometheus": programs("prometheus", "promtool", package="prometheus"),
+    "helm": programs("helm", package="helm", path=str(TARGET / "helm/bin")),
     "chromium": programs("chromium", "chromedriver", package="chromium"),
     "btrfs": programs("mkfs.btrfs", package="btrfs"),
     "rclone": programs("rclone", package="rclone", path=OBJECT_STORE_TOOLS),

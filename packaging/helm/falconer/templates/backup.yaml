@@ -23,6 +23,26 @@ spec:
   resources:
     requests:
       storage: {{ $backup.size | default "20Gi" | quote }}
+{{- if .Values.serviceMonitor.enabled }}
+---
+# Lets Prometheus find the backup, also while it fails.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  annotations: {{ toJson .Values.commonAnnotations }}
+  labels:
+    {{- include "falconer.labels" . | nindent 4 }}
+    app.kubernetes.io/component: backup
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{ toJson $selector }}
+  ports:
+    - name: metrics
+      port: 7001
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: Deployment
