@@ -27,7 +27,7 @@ BARE_METAL = "docs/operating/bare-metal.md"
 
 STAND_INS = {
     # The programs and the package were built outside the machines, which have no compiler.
-    "cargo build --release": "true",
+    "cargo build --release -p falconer -p falconer-loadgen": "true",
     "cargo build --bin falconer": "true",
     '"$(packaging/deb)"': "/root/built.deb",
     # The loads are short and light, and their goals hold on any machine.
