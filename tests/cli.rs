@@ -2,8 +2,9 @@
 //! the test starts. `FALCONER_TEST_SERVER=HOST:PORT` runs the client commands against another
 //! server, such as ZooKeeper with TTL nodes enabled. The output must be the same.
 
+use crate::process::falconer;
 use std::io::Write;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use tempfile::TempDir;
 
 /// A server address, and the process and data directory if the test started the server.
@@ -35,7 +36,7 @@ impl Server {
     }
 
     fn run_with(&self, line: &str, input: &[u8]) -> (i32, String, String) {
-        let mut child = Command::new(env!("CARGO_BIN_EXE_falconer"))
+        let mut child = falconer()
             .args(line.split(' '))
             .args(["--server", &self.address])
             .stdin(Stdio::piped())
@@ -166,7 +167,7 @@ fn a_missing_chroot_is_named_in_the_error() {
 
 #[test]
 fn usage_errors_omit_options_from_the_environment() {
-    let output = Command::new(env!("CARGO_BIN_EXE_falconer"))
+    let output = falconer()
         .arg("get")
         .env("FALCONER_SERVER", "a:1")
         .output()
@@ -182,7 +183,7 @@ fn usage_errors_omit_options_from_the_environment() {
 fn config_checks_and_usage_errors_set_the_exit_code() {
     let dir = TempDir::new().unwrap();
     let run = |arguments: &[&str]| {
-        let output = Command::new(env!("CARGO_BIN_EXE_falconer"))
+        let output = falconer()
             .args(arguments)
             .current_dir(dir.path())
             .output()
@@ -234,7 +235,7 @@ fn config_checks_and_usage_errors_set_the_exit_code() {
 fn an_invalid_ensemble_is_rejected_before_it_starts() {
     let dir = crate::process::data_dir();
     let run = |arguments: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_falconer"));
+        let mut command = falconer();
         let output = command
             .arg("ensemble")
             .args(arguments)
@@ -269,7 +270,7 @@ fn doctor_measures_the_disk_and_leaves_no_files() {
     let dir = tempfile::tempdir().unwrap();
     let doctor = |path: &str, more: &[&str]| {
         let command = ["doctor", "--seconds", "1", "--data-dir", path];
-        let output = Command::new(env!("CARGO_BIN_EXE_falconer"))
+        let output = falconer()
             .args(command)
             .args(more)
             .current_dir(dir.path())
@@ -306,7 +307,7 @@ fn doctor_measures_the_disk_and_leaves_no_files() {
 #[test]
 fn recover_names_the_corruption_and_the_loss() {
     let dir = crate::process::data_dir();
-    let empty = Command::new(env!("CARGO_BIN_EXE_falconer"))
+    let empty = falconer()
         .args(["recover", "--show", "--data-dir"])
         .arg(dir.path())
         .output()
@@ -319,7 +320,7 @@ fn recover_names_the_corruption_and_the_loss() {
     let server = crate::process::Server::start(dir.path(), crate::process::free_port());
     let to = ["--server", &server.address];
     for i in 0..20 {
-        let status = Command::new(env!("CARGO_BIN_EXE_falconer"))
+        let status = falconer()
             .args(["create", &format!("/n{i}"), "data"])
             .args(to)
             .output()
@@ -327,7 +328,7 @@ fn recover_names_the_corruption_and_the_loss() {
         assert!(status.status.success());
     }
     let recover = || {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_falconer"));
+        let mut command = falconer();
         let output = command
             .args(["recover", "--show", "--data-dir"])
             .arg(dir.path())
@@ -390,7 +391,7 @@ fn import_output_matches_the_guide() {
             .replace("/srv/falconer", dir.path().to_str().unwrap())
     };
     let import = || {
-        let output = Command::new(env!("CARGO_BIN_EXE_falconer"))
+        let output = falconer()
             .args(place(&format!("import{options}")).split(' '))
             .output()
             .unwrap();
@@ -408,7 +409,7 @@ fn import_output_matches_the_guide() {
         "{complaint}"
     );
     let server = crate::process::Server::start(dir.path(), crate::process::free_port());
-    let output = Command::new(env!("CARGO_BIN_EXE_falconer"))
+    let output = falconer()
         .args(["get", "/all/bytes", "--server", &server.address])
         .output()
         .unwrap();
@@ -419,10 +420,7 @@ fn import_output_matches_the_guide() {
 #[test]
 fn inspect_identifies_each_data_file() {
     let run = |arguments: &[&str]| {
-        let output = Command::new(env!("CARGO_BIN_EXE_falconer"))
-            .args(arguments)
-            .output()
-            .unwrap();
+        let output = falconer().args(arguments).output().unwrap();
         (
             output.status.code().unwrap(),
             String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),

@@ -334,7 +334,7 @@ fn group_members_see_joins_and_departures() {
     all_see(&[&one, &three], "members: one three");
     // A member that restarts while its old session is alive joins after that session expires.
     let owner = || {
-        let stat = Command::new(crate::process::binary())
+        let stat = crate::process::falconer()
             .args(["stat", "/group/three", "--server", &server.address])
             .output()
             .unwrap();

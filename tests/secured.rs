@@ -6,7 +6,7 @@ use rustls::{ClientConnection, StreamOwned};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -17,7 +17,7 @@ fn falconer(line: &str) -> (i32, String) {
 }
 
 fn falconer_with_input(line: &str, input: &str) -> (i32, String) {
-    let mut command = Command::new(crate::process::binary());
+    let mut command = crate::process::falconer();
     command
         .args(line.split_whitespace())
         .stdin(Stdio::piped())
@@ -79,7 +79,7 @@ fn five_commands_make_a_secured_ensemble() {
         0
     );
     assert_eq!(falconer(&format!("certs add alice --dir {at}")).0, 0);
-    let mut ensemble = Command::new(crate::process::binary());
+    let mut ensemble = crate::process::falconer();
     ensemble
         .args(["ensemble", "--base-port", &base.to_string(), "--certs"])
         .arg(&certs)

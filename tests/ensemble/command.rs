@@ -2,18 +2,18 @@
 
 use crate::load::{connect, persistent};
 use crate::process::{
-    Process, WAIT_TIMEOUT, binary, data_dir, despite_connection_loss, free_base_port, poll,
+    Process, WAIT_TIMEOUT, data_dir, despite_connection_loss, falconer, free_base_port, poll,
     send_signal,
 };
 use std::net::TcpStream;
 use std::ops::Range;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Instant;
 
 /// Starts `falconer ensemble` with three servers. Returns the process and its ready line.
 fn start(dir: &Path, base_port: u16) -> (Process, String) {
-    let mut command = Command::new(binary());
+    let mut command = falconer();
     command
         .args([
             "ensemble",

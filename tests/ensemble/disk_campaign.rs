@@ -51,6 +51,7 @@ async fn round(seed: u64, end: Instant) {
     let mut ensemble = Ensemble::of(&EnsembleSpec {
         data_dirs,
         data_settings,
+        can_lose_power: !volumes.is_empty(),
         ..EnsembleSpec::voters(voters)
     });
     let load = Load::start(&ensemble.hosts(0), SESSIONS, PAUSE, seed).await;

@@ -26,15 +26,19 @@ const NODES_TO_EXCEED_RESERVE: usize = 56;
 const WRITES_TO_WRAP_LOG: usize = 1700;
 const EXIT_DISK_FAILED: i32 = 4;
 
-fn start(volumes: &[Volume]) -> Ensemble {
+fn spec(volumes: &[Volume]) -> EnsembleSpec {
     let data_dirs = volumes
         .iter()
         .map(|volume| volume.path().join("data"))
         .collect();
-    Ensemble::of(&EnsembleSpec {
+    EnsembleSpec {
         data_dirs: Some(data_dirs),
         ..EnsembleSpec::voters(volumes.len() as u16)
-    })
+    }
+}
+
+fn start(volumes: &[Volume]) -> Ensemble {
+    Ensemble::of(&spec(volumes))
 }
 
 fn volumes(make: impl Fn() -> Result<Volume, String>) -> Vec<Volume> {
@@ -46,7 +50,10 @@ fn volumes(make: impl Fn() -> Result<Volume, String>) -> Vec<Volume> {
 /// Cuts the power during writes, to one server at a time and then to all at once.
 pub(crate) async fn power_loss() {
     let volumes = volumes(|| Volume::on_loop_device(LOOP_DEVICE_MIB));
-    let mut ensemble = start(&volumes);
+    let mut ensemble = Ensemble::of(&EnsembleSpec {
+        can_lose_power: true,
+        ..spec(&volumes)
+    });
     let load = Load::start(&ensemble.hosts(0), SESSIONS, PAUSE, 21).await;
     for hit in [vec![1], vec![2], vec![1, 2, 3], vec![3, 1, 2]] {
         load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;

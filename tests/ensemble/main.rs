@@ -69,12 +69,12 @@ fn root_trial(
     }
 }
 
-/// Returns why the tests that write gigabytes to tmpfs do not run.
-fn missing_for_slow_test() -> Option<String> {
+/// Wraps a test that writes gigabytes to tmpfs, and therefore runs only on request.
+fn full_disk_trial(name: &str, test: impl AsyncFnOnce() + Send + 'static) -> Trial {
     if std::env::var_os("FALCONER_FULL_DISKS").is_some() {
-        volumes::missing_tmpfs()
+        root_trial(volumes::missing_tmpfs(), name, test)
     } else {
-        Some("set FALCONER_FULL_DISKS".into())
+        trial_if(Some("set FALCONER_FULL_DISKS".into()), name, test)
     }
 }
 
@@ -139,13 +139,11 @@ fn main() -> ExitCode {
             "power_loss",
             disks::power_loss,
         ),
-        trial_if(
-            missing_for_slow_test(),
+        full_disk_trial(
             "a_full_disk_under_a_follower",
             disks::a_full_disk_under_a_follower,
         ),
-        trial_if(
-            missing_for_slow_test(),
+        full_disk_trial(
             "a_follower_left_behind_by_large_writes",
             disks::a_follower_left_behind_by_large_writes,
         ),
@@ -154,16 +152,8 @@ fn main() -> ExitCode {
             "a_full_disk_under_the_leader",
             disks::a_full_disk_under_the_leader,
         ),
-        trial_if(
-            missing_for_slow_test(),
-            "full_disks_under_all",
-            disks::full_disks_under_all,
-        ),
-        trial_if(
-            missing_for_slow_test(),
-            "full_disks_under_two",
-            disks::full_disks_under_two,
-        ),
+        full_disk_trial("full_disks_under_all", disks::full_disks_under_all),
+        full_disk_trial("full_disks_under_two", disks::full_disks_under_two),
         root_trial(
             volumes::missing_freeze(),
             "hanging_disks_under_leaders",

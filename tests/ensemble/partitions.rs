@@ -96,7 +96,7 @@ pub(crate) async fn can_stop_without_a_link() {
         unreachable!("there are three servers")
     };
     let says = |ensemble: &Ensemble, asked, id: u16, text| {
-        let mut command = std::process::Command::new(crate::process::binary());
+        let mut command = crate::process::falconer();
         command.args([
             "status",
             "--can-stop",

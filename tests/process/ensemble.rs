@@ -28,6 +28,9 @@ pub(crate) struct EnsembleSpec {
     pub data_dirs: Option<Vec<PathBuf>>,
     /// Network location of each server. The default is loopback, with proxies between the servers.
     pub placement: Option<Vec<Host>>,
+    /// Whether the test cuts the power. The servers then write their zeros: a sync that changes
+    /// metadata also commits the file system's journal, which could hide a missing sync.
+    pub can_lose_power: bool,
 }
 
 /// A server's own address, and the command prefix that runs it there.
@@ -54,6 +57,7 @@ impl EnsembleSpec {
             data_settings: String::new(),
             data_dirs: None,
             placement: None,
+            can_lose_power: false,
         }
     }
 }
@@ -68,6 +72,7 @@ pub(crate) struct Member {
     config: PathBuf,
     settings: String,
     server: Option<Server>,
+    can_lose_power: bool,
     paused: bool,
     /// Log output of earlier runs.
     log: String,
@@ -83,6 +88,9 @@ impl Member {
             .chain([self.binary.clone(), "serve".into()]);
         let mut command = Command::new(words.next().expect("the command includes the binary"));
         command.args(words).arg(&self.config);
+        if !self.can_lose_power {
+            super::zeros::skip_zeros(&mut command);
+        }
         command
     }
 }
@@ -177,6 +185,7 @@ impl Ensemble {
                 config,
                 settings: spec.settings.clone(),
                 server: None,
+                can_lose_power: spec.can_lose_power,
                 paused: false,
                 log: String::new(),
             });

@@ -7,6 +7,7 @@ mod child;
 pub(crate) mod ensemble;
 pub(crate) mod network;
 pub(crate) mod timing;
+mod zeros;
 
 #[allow(unused_imports)] // as above
 pub(crate) use child::{Process, send_signal};
@@ -86,9 +87,16 @@ pub(crate) fn binary() -> OsString {
     std::env::var_os("FALCONER_BIN").unwrap_or_else(|| env!("CARGO_BIN_EXE_falconer").into())
 }
 
+/// Returns a command that runs [`binary`].
+pub(crate) fn falconer() -> Command {
+    let mut command = Command::new(binary());
+    zeros::skip_zeros(&mut command);
+    command
+}
+
 /// Returns a command that runs a standalone server with this data directory and client port.
 pub(crate) fn command(data_dir: &Path, port: u16) -> Command {
-    let mut command = Command::new(binary());
+    let mut command = falconer();
     command.args(["serve", "--shards", "2", "--client-port", &port.to_string()]);
     command.arg("--data-dir").arg(data_dir);
     command
