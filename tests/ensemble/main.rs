@@ -1,7 +1,6 @@
 //! Fault tests with real server processes and clients: kills, pauses, partitions, power loss and
-//! disk faults under write load. tests/ensemble/README.md lists them. They run one at a time because
-//! they share the machine. A test that the machine cannot run is reported as ignored, with the
-//! reason.
+//! disk faults under write load. tests/ensemble/README.md lists them. They mostly wait, so a few
+//! run at once. A test that the machine cannot run is reported as ignored, with the reason.
 
 #[path = "../process/mod.rs"]
 mod process;
@@ -20,18 +19,26 @@ mod namespaces;
 mod partitions;
 mod volumes;
 
-use libtest_mimic::{Arguments, Conclusion, Trial};
+use libtest_mimic::{Arguments, Trial};
 use std::process::ExitCode;
+use std::sync::{Mutex, PoisonError};
 
-/// Wraps a test that runs on the calling thread, with two worker threads for its sessions.
+/// A test keeps less than half a core busy.
+const THREADS: usize = 3;
+
+/// Runs a test on the calling thread, with two worker threads for its sessions.
+fn run(test: impl AsyncFnOnce()) {
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .expect("a runtime");
+    runtime.block_on(test());
+}
+
 fn trial(name: &str, test: impl AsyncFnOnce() + Send + 'static) -> Trial {
     Trial::test(name, move || {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(2)
-            .enable_all()
-            .build()
-            .expect("a runtime");
-        runtime.block_on(test());
+        run(test);
         Ok(())
     })
 }
@@ -50,6 +57,17 @@ fn trial_if(
     }
 }
 
+/// Wraps a test that mounts file systems or creates namespaces. Only one of these runs at a time,
+/// because a process in a new namespace would keep the volumes of another test mounted.
+fn mounting_trial(name: &str, test: impl AsyncFnOnce() + Send + 'static) -> Trial {
+    static TURN: Mutex<()> = Mutex::new(());
+    Trial::test(name, move || {
+        let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+        run(test);
+        Ok(())
+    })
+}
+
 /// Wraps a test that needs root. With `FALCONER_ROOT_TESTS=required`, a missing prerequisite is a
 /// failure.
 fn root_trial(
@@ -58,6 +76,7 @@ fn root_trial(
     test: impl AsyncFnOnce() + Send + 'static,
 ) -> Trial {
     match missing {
+        None => mounting_trial(name, test),
         Some(why)
             if std::env::var_os("FALCONER_ROOT_TESTS").is_some_and(|value| value != "optional") =>
         {
@@ -78,10 +97,8 @@ fn full_disk_trial(name: &str, test: impl AsyncFnOnce() + Send + 'static) -> Tri
     }
 }
 
-fn main() -> ExitCode {
-    let mut arguments = Arguments::from_args();
-    arguments.test_threads = Some(1);
-    let trials = vec![
+fn trials_without_mounts() -> Vec<Trial> {
+    vec![
         trial(
             "forged_histories_are_detected",
             checker_tests::forged_histories_are_detected,
@@ -129,6 +146,24 @@ fn main() -> ExitCode {
             partitions::can_stop_without_a_link,
         ),
         trial("resets_and_delays", partitions::resets_and_delays),
+        trial(
+            "corruption_on_one_server",
+            corruption::corruption_on_one_server,
+        ),
+        trial(
+            "different_entries_corrupt_on_all",
+            corruption::different_entries_corrupt_on_all,
+        ),
+        trial(
+            "same_entry_corrupt_on_all",
+            corruption::same_entry_corrupt_on_all,
+        ),
+        trial("any_fault", campaign::any_fault),
+    ]
+}
+
+fn trials_with_mounts() -> Vec<Trial> {
+    vec![
         root_trial(
             namespaces::missing(),
             "lost_packets",
@@ -164,21 +199,21 @@ fn main() -> ExitCode {
             "failing_disks_under_leaders",
             disks::failing_disks_under_leaders,
         ),
-        trial(
-            "corruption_on_one_server",
-            corruption::corruption_on_one_server,
-        ),
-        trial(
-            "different_entries_corrupt_on_all",
-            corruption::different_entries_corrupt_on_all,
-        ),
-        trial(
-            "same_entry_corrupt_on_all",
-            corruption::same_entry_corrupt_on_all,
-        ),
-        trial("any_fault", campaign::any_fault),
-        trial("any_disk", disk_campaign::any_disk),
-    ];
-    let conclusion: Conclusion = libtest_mimic::run(&arguments, trials);
-    conclusion.exit_code()
+        mounting_trial("any_disk", disk_campaign::any_disk),
+    ]
+}
+
+fn main() -> ExitCode {
+    let mut arguments = Arguments::from_args();
+    arguments.test_threads.get_or_insert(THREADS);
+
+    // If they were adjacent, the tests with mounts would occupy all threads while they take turns.
+    let mut trials = trials_without_mounts();
+    let with_mounts = trials_with_mounts();
+    let step = trials.len() / with_mounts.len() + 1;
+    for (index, trial) in with_mounts.into_iter().enumerate() {
+        trials.insert(index * step, trial);
+    }
+
+    libtest_mimic::run(&arguments, trials).exit_code()
 }
