@@ -11,7 +11,7 @@ use crate::conn_id::ConnId;
 use crate::shard::changes::replay::ReplayPhase;
 use crate::shard::keeper::KeeperStream;
 use crate::shard::limits::bounds::ShardLimits;
-use crate::shard::limits::memory_gate::Ticket;
+use crate::shard::limits::memory_wait::MemoryWait;
 use crate::timing::ResponseStats;
 use falconer_auth::sasl::DigestChallenge;
 use falconer_wire::limits::{HANDSHAKE_BYTES_MAX, INPUT_SLACK_BYTES};
@@ -217,24 +217,15 @@ pub struct ClientConn {
     pub(crate) replay: ReplayPhase,
     /// Set if the client has asked for Keeper's framing.
     pub(crate) keeper: Option<Box<KeeperStream>>,
-    /// The next request's place in the queue for memory.
-    pub(crate) memory_ticket: Option<Ticket>,
-    /// How much of a long frame may arrive before it needs memory again.
-    pub(crate) admitted_frame_bytes: usize,
+    pub(crate) memory_wait: MemoryWait,
     /// Since when the next write has found the pipeline full.
     pub(crate) blocked_since_us: Option<u64>,
     /// The memory of `ids` beyond what every connection may keep.
     pub(crate) identity_bytes: usize,
-    /// When the next long frame first asked for memory.
-    pub(crate) long_frame_since_ms: Option<u64>,
-    /// When its last long frame was admitted.
-    pub(crate) admitted_us: u64,
     /// When the last send completed.
     pub(crate) sent_ms: u64,
     /// The scheduling round in which the last long send completed.
     pub(crate) long_send_round: Option<u64>,
-    /// When the request that waits for memory becomes overdue.
-    pub(crate) overdue_ms: Option<u64>,
     held: VecDeque<u8>,
     held_reply_bytes: usize,
 }
@@ -287,15 +278,11 @@ impl ClientConn {
             accepts_read_only: false,
             replay: ReplayPhase::NotStarted,
             keeper: None,
-            memory_ticket: None,
-            admitted_frame_bytes: 0,
+            memory_wait: MemoryWait::default(),
             blocked_since_us: None,
             identity_bytes: 0,
-            long_frame_since_ms: None,
-            admitted_us: 0,
             sent_ms: 0,
             long_send_round: None,
-            overdue_ms: None,
             held: VecDeque::new(),
             held_reply_bytes: 0,
         }
@@ -370,10 +357,8 @@ impl ClientConn {
     pub(crate) fn on_executed(&mut self) {
         self.rated = false;
         self.next_price = 0;
-        self.admitted_frame_bytes = 0;
         self.blocked_since_us = None;
-        self.long_frame_since_ms = None;
-        self.overdue_ms = None;
+        self.memory_wait.end();
         self.figures.received += 1;
     }
 
@@ -391,7 +376,7 @@ impl ClientConn {
         };
 
         let wait_ms = self.memory_wait_ms_max();
-        let overdue_ms = *self.overdue_ms.get_or_insert(since_ms + wait_ms);
+        let overdue_ms = self.memory_wait.on_shortage(since_ms + wait_ms);
         (now_ms >= overdue_ms).then_some(overdue_ms + (self.read_timeout_ms() - wait_ms))
     }
 
@@ -408,12 +393,12 @@ impl ClientConn {
     /// Returns how long the client has had to send its request or to read its response.
     pub(crate) fn transfer_ms(&self, now_us: u64) -> u64 {
         // The server delays this request, so the wait says nothing about the client.
-        let waits_for_memory = self.long_frame_since_ms.is_some() && self.admitted_frame_bytes == 0;
-        if waits_for_memory {
+        if self.memory_wait.is_frame_waiting() {
             return 0;
         }
 
-        let began_us = self.admitted_us.max(self.figures.last_response_us);
+        let admitted_us = self.memory_wait.admitted_us();
+        let began_us = admitted_us.max(self.figures.last_response_us);
         now_us.saturating_sub(began_us) / 1000
     }
 
@@ -453,7 +438,8 @@ impl ClientConn {
     /// Returns the memory that its admitted requests have yet to allocate: for the rest of a long
     /// frame, and for the responses to held requests.
     pub(crate) fn promised_bytes(&self) -> usize {
-        self.admitted_frame_bytes.saturating_sub(self.input.len()) + self.held_reply_bytes
+        let admitted_bytes = self.memory_wait.admitted_bytes();
+        admitted_bytes.saturating_sub(self.input.len()) + self.held_reply_bytes
     }
 
     /// Returns the memory of its requests, responses and identities, including what is promised.
@@ -505,7 +491,7 @@ impl ClientConn {
         self.held_reply_bytes = 0;
         self.input = InputBuffer::default();
         self.overflow = InputOverflow::default();
-        self.admitted_frame_bytes = 0;
+        self.memory_wait.end();
         if let Some(stream) = &mut self.keeper {
             stream.undecoded = InputBuffer::default();
         }
@@ -736,11 +722,10 @@ mod tests {
     #[test]
     fn a_wait_for_memory_is_not_part_of_a_transfer() {
         let mut conn = conn(ConnPhase::Open);
-        conn.long_frame_since_ms = Some(0);
+        conn.memory_wait.on_frame_asks(0);
         assert_eq!(conn.transfer_ms(3_000_000), 0);
 
-        conn.admitted_frame_bytes = 900_000;
-        conn.admitted_us = 3_000_000;
+        conn.memory_wait.admit_frame(900_000, 3_000_000);
         assert_eq!(conn.transfer_ms(3_250_000), 250);
     }
 

@@ -29,7 +29,7 @@ impl ConnectionUsage {
         self.held_bytes = change(self.held_bytes, conn.held() as u64);
         self.outstanding = change(self.outstanding, conn.pending.len() as u64);
         self.identity_bytes = change(self.identity_bytes, conn.identity_bytes as u64);
-        let has_frame = conn.admitted_frame_bytes > 0;
+        let has_frame = conn.memory_wait.admitted_bytes() > 0;
         if has_frame || conn.held_reply_bytes() > 0 {
             self.promised_bytes = change(self.promised_bytes, conn.promised_bytes() as u64);
             self.admitted_frames = change(self.admitted_frames, has_frame.into());

@@ -124,7 +124,7 @@ impl ShardContext {
     #[cold]
     pub(crate) fn pace_frame(&mut self, conn: &mut ClientConn, received: &[u8]) {
         let received_bytes = received.len();
-        if received_bytes < conn.admitted_frame_bytes {
+        if received_bytes < conn.memory_wait.admitted_bytes() {
             return;
         }
 
@@ -134,8 +134,8 @@ impl ShardContext {
             // A frame is admitted whole, and one at a time always is. Otherwise partial frames
             // could fill the memory and wait for each other.
             if self.conns.usage().admitted_frames == 0 || self.has_memory_for_frame(conn) {
-                conn.admitted_frame_bytes = frame_bytes.min(LARGE_BYTES);
-                conn.admitted_us = self.now_us;
+                conn.memory_wait
+                    .admit_frame(frame_bytes.min(LARGE_BYTES), self.now_us);
             } else {
                 self.scheduler.wait(conn, WaitReason::Iteration);
             }
@@ -147,7 +147,8 @@ impl ShardContext {
             Ok(true) => {
                 // The client decides when the bytes arrive, so they must not hold a reservation.
                 self.budgets.memory().release(bytes, self.now_ms);
-                conn.admitted_frame_bytes = frame_bytes.min(received_bytes + LARGE_BYTES);
+                conn.memory_wait
+                    .extend_frame(frame_bytes.min(received_bytes + LARGE_BYTES));
             }
             Ok(false) => self.close_at_limit(
                 conn,
@@ -196,13 +197,13 @@ impl ShardContext {
         } else {
             TIMEOUT_MS
         };
-        let ticket = conn.memory_ticket.take();
+        let ticket = conn.memory_wait.take_ticket();
         let gate = self.budgets.memory();
         match gate.reserve(ticket, bytes, timeout_ms, self.now_ms) {
             Admission::Granted => Ok(true),
             Admission::Rejected => Ok(false),
             Admission::Wait(ticket) => {
-                conn.memory_ticket = Some(ticket);
+                conn.memory_wait.keep_ticket(ticket);
                 Err(WaitReason::Until(self.now_ms + RETRY_MS))
             }
         }

@@ -65,11 +65,12 @@ impl Shard {
         for id in waiting.chain(cx.long_reads.waiting_conns()) {
             // The client of a paused connection may be blocked in a write, and time out there.
             if let Some(conn) = cx.conns.get_mut(id)
-                && conn.overdue_ms.is_some()
+                && conn.memory_wait.has_deadline()
                 && !conn.paused
                 && has_unread_output(id)
             {
-                conn.overdue_ms = Some(cx.now_ms + conn.memory_wait_ms_max());
+                let overdue_ms = cx.now_ms + conn.memory_wait_ms_max();
+                conn.memory_wait.postpone(overdue_ms);
             }
         }
     }
@@ -136,7 +137,7 @@ impl ShardContext {
     /// Returns whether the rest of a long frame may be received.
     pub(crate) fn has_memory_for_frame(&mut self, conn: &mut ClientConn) -> bool {
         let buffer_bytes = self.buffer_bytes_with(conn);
-        let since_ms = *conn.long_frame_since_ms.get_or_insert(self.now_ms);
+        let since_ms = conn.memory_wait.on_frame_asks(self.now_ms);
 
         let grant = self.budgets.grant();
         if buffer_bytes >= grant.pause_at_bytes {
@@ -164,7 +165,7 @@ impl ShardContext {
     #[inline]
     pub(crate) fn would_overtake(&self, conn: &ClientConn) -> bool {
         let waiters = &self.budgets.waiters;
-        let is_newcomer = waiters.is_contended(self.iteration) && conn.overdue_ms.is_none();
+        let is_newcomer = waiters.is_contended(self.iteration) && !conn.memory_wait.has_deadline();
         is_newcomer || waiters.has_overdue(self.now_ms)
     }
 
@@ -228,7 +229,7 @@ impl ShardContext {
     /// an error in a response. The session stays, so that the client can move to another server.
     #[cold]
     fn close_for_memory(&mut self, conn: &mut ClientConn, watch_bytes: usize) {
-        let requests = conn.unparsed().max(conn.admitted_frame_bytes) + conn.identity_bytes;
+        let requests = conn.unparsed().max(conn.memory_wait.admitted_bytes()) + conn.identity_bytes;
         let output = conn.queued() + conn.held_reply_bytes();
         let limit = if watch_bytes + conn.event_bytes > (watch_bytes + requests + output) / 2 {
             ClientLimit::Events

@@ -290,7 +290,7 @@ impl Shard {
     pub fn long_reply(&mut self, reply: LongReply) {
         let request = self.cx.long_reads.finish();
         self.with_conn(request.conn, |shard, conn| {
-            conn.overdue_ms = None;
+            conn.memory_wait.on_long_reply();
             shard.cx.audit.on_denied_reads(conn, reply.denied);
             if conn.phase != ConnPhase::Closing && !shard.cx.close_if_output_exceeded(conn) {
                 shard.cx.record_read(
