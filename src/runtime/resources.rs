@@ -22,6 +22,7 @@ use falconer_wire::limits::{
     PROPOSED_BYTES_MAX, SEGMENT_BYTES,
 };
 use std::fmt;
+use std::sync::Arc;
 
 const MIB: u64 = 1 << 20;
 /// A log segment that the largest batch has extended, with its header, padding and durability mark.
@@ -304,7 +305,7 @@ impl ResourcePlan {
             self.memory_bytes,
             process_bytes,
             self.frame_bytes_max,
-            memory::charged_bytes,
+            Arc::new(memory::ProcessMeter),
         )
     }
 

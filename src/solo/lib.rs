@@ -20,7 +20,7 @@ use falconer_core::pipeline::{
     AppliedTree, ClockReading, Pipeline, PipelineConfig, PipelineEffect, ShardMessage,
 };
 use falconer_core::sequencer::SequencerConfig;
-use falconer_core::shard::{ConnectionCounts, Shard, ShardAction, ShardConfig};
+use falconer_core::shard::{ConnectionCounts, Shard, ShardAction, ShardConfig, SharedBudgets};
 use falconer_core::tree::TreeState;
 use falconer_core::zab::ZabStartState;
 use falconer_core::zab::positions::Positions;
@@ -96,6 +96,14 @@ fn run_without_disk(task: BackgroundTask) -> TaskResult {
 
 impl SoloServer {
     pub fn start(config: SoloConfig) -> SoloServer {
+        SoloServer::start_with_budgets(config, Arc::default)
+    }
+
+    /// Starts a server whose shards each get the result of `budgets`.
+    fn start_with_budgets(
+        config: SoloConfig,
+        budgets: impl Fn() -> Arc<SharedBudgets>,
+    ) -> SoloServer {
         let SoloConfig {
             cluster,
             replica: shard_config,
@@ -110,7 +118,7 @@ impl SoloServer {
                 shard: k as u16,
                 ..shard_config.clone()
             };
-            options.shard(config, view.clone(), Arc::default())
+            options.shard(config, view.clone(), budgets())
         };
         let shards: Vec<_> = (0..sequencer_config.shards).map(shard).collect();
         let tail = LogPosition {

@@ -261,6 +261,11 @@ impl ShardContext {
                 session: conn.session,
             });
         }
+        if let Some(ticket) = conn.memory_wait.take_ticket()
+            && !falconer_wire::mutant!(TicketOutlivesConnection)
+        {
+            self.budgets.memory().cancel(ticket);
+        }
         self.sessions.detach(conn);
         self.submits.unstage(conn.id);
         self.audit.on_conn_closed(conn.id);

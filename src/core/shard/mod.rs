@@ -33,6 +33,8 @@ pub use inspect::{NodeWatcher, WatchPage, WatchSample};
 #[doc(hidden)]
 pub use limits::budgets::SharedBudgets;
 #[doc(hidden)]
+pub use limits::memory_meter::MemoryMeter;
+#[doc(hidden)]
 pub use limits::memory_pool::{SESSION_BYTES, SOCKET_BYTES};
 pub use limits::{bounds, rates};
 #[doc(hidden)]
@@ -351,5 +353,6 @@ impl Shard {
         self.completions.assert_invariants();
         self.readers.consumers.assert_invariants();
         self.delivery.assert_invariants(&self.cx.conns);
+        self.cx.budgets.assert_invariants(self.cx.config.shard);
     }
 }

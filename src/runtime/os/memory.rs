@@ -2,6 +2,7 @@
 //! that the kernel does not report is 0.
 
 use super::{cgroup, sys};
+use falconer_core::shard::MemoryMeter;
 use falconer_core::tree::{self, PrefaultTask};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -116,9 +117,18 @@ pub(crate) fn are_sockets_charged() -> bool {
     SOCKETS.is_some()
 }
 
+/// Measures this process for the shards.
+pub(crate) struct ProcessMeter;
+
+impl MemoryMeter for ProcessMeter {
+    fn used_bytes(&self) -> u64 {
+        charged_bytes()
+    }
+}
+
 /// Returns the memory for which the kernel would kill the process: anonymous memory, and the socket
 /// buffers that count towards its cgroup's limit.
-pub(crate) fn charged_bytes() -> u64 {
+fn charged_bytes() -> u64 {
     let anonymous = anonymous_bytes();
     let estimate = anonymous + SOCKET_BUFFER_BYTES.load(Relaxed);
 

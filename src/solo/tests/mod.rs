@@ -31,6 +31,7 @@ mod learners;
 mod local;
 mod lookups;
 mod members;
+mod memory;
 mod replacement;
 mod samples;
 mod scheduling;

@@ -174,6 +174,10 @@ impl ConnectionTable {
         let mut sum = ConnectionUsage::default();
         for conn in self.iter() {
             sum.update(conn, |total, own| total + own);
+            assert!(
+                conn.phase != ConnPhase::Closing || conn.memory_wait.admitted_bytes() == 0,
+                "memory is promised to a closed connection"
+            );
         }
         assert_eq!(self.usage, sum);
     }

@@ -7,6 +7,7 @@
 
 use super::bounds::ShardLimits;
 use super::memory_gate::MemoryGate;
+use super::memory_meter::MemoryMeter;
 use super::memory_pool::{Grant, MemoryPool, MemoryReading, ShardMemory};
 use super::memory_waiters::MemoryWaiters;
 use crate::id_map::IdMap;
@@ -30,15 +31,15 @@ pub struct SharedBudgets {
 
 impl SharedBudgets {
     /// Creates the budgets of a server with `memory_bytes`. Large requests and responses may take
-    /// the process up to `process_bytes`. `used_bytes` measures the process.
+    /// the process up to `process_bytes`.
     pub fn with_memory(
         memory_bytes: u64,
         process_bytes: u64,
         frame_bytes_max: usize,
-        used_bytes: fn() -> u64,
+        meter: Arc<dyn MemoryMeter>,
     ) -> SharedBudgets {
         SharedBudgets {
-            memory: MemoryGate::new(process_bytes, used_bytes),
+            memory: MemoryGate::new(process_bytes, meter),
             pool: Mutex::new(MemoryPool::new(memory_bytes, frame_bytes_max as u64)),
             ..SharedBudgets::default()
         }
@@ -182,7 +183,7 @@ impl ShardBudgets {
         let gate = self.memory();
         let reading = MemoryReading {
             now_ms,
-            resident_bytes: gate.used_bytes(),
+            resident_bytes: gate.meter().used_bytes(),
             // The number of a large write's copies is unknown, and the gate has checked that they fit.
             transient_bytes: if gate.is_in_use(now_ms) {
                 u64::MAX
@@ -200,6 +201,10 @@ impl ShardBudgets {
         self.reported = own;
         self.reported_elsewhere = self.used_elsewhere();
         self.applied_bytes = 0;
+    }
+
+    pub(crate) fn assert_invariants(&self, shard: u16) {
+        self.pool().assert_invariants(shard, self.reported);
     }
 
     fn used_elsewhere(&self) -> u64 {

@@ -7,6 +7,7 @@ use super::client_limit::ClientLimit;
 use super::memory_gate::Admission;
 use super::scheduler::WaitReason;
 use crate::conn_id::ConnId;
+use crate::shard::Shard;
 use crate::shard::connection::conn::{ClientConn, QueuedRequest};
 use crate::shard::context::ShardContext;
 use falconer_wire::code::Code;
@@ -47,6 +48,27 @@ fn submitted_sequence(request: &QueuedRequest) -> Option<u32> {
     match request {
         QueuedRequest::Submitted(request) => Some(request.sequence & Origin::REQUEST_NUMBERS),
         QueuedRequest::Held { .. } => None,
+    }
+}
+
+impl Shard {
+    /// Panics unless the gate that `shards` share holds exactly what their connections wait for or
+    /// use. Call after [`Shard::resume`], which ends reservations.
+    #[doc(hidden)]
+    pub fn check_shared_accounts(shards: &[Shard]) {
+        let mut reserved_bytes = 0;
+        let mut tickets = Vec::new();
+        for Shard { cx, .. } in shards {
+            for held in &cx.reservations {
+                let conn = cx.conns.get(held.conn);
+                assert!(conn.is_some(), "a reservation has outlived its connection");
+                reserved_bytes += held.bytes;
+            }
+            tickets.extend(cx.conns.iter().filter_map(|conn| conn.memory_wait.ticket()));
+        }
+
+        let gate = shards[0].cx.budgets.memory();
+        gate.assert_invariants(reserved_bytes, &tickets);
     }
 }
 

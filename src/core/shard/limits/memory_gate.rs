@@ -5,10 +5,11 @@
 //! a later one passes only if the memory suffices for the earlier ones too. A request therefore
 //! waits for those ahead of it and for its timeout, whatever arrives later.
 
+use super::memory_meter::{EndlessMemory, MemoryMeter};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
-/// A request loses its place if it is not retried for this long, as when its connection has closed.
+/// A request loses its place if it is not retried for this long, as when its shard hangs.
 const ABANDONED_MS: u64 = 1000;
 /// How long the copies of a completed request may stay resident.
 const COPIES_FREED_MS: u64 = 2000;
@@ -45,22 +46,22 @@ struct Queue {
 /// The queue that all shards of a server share.
 pub(crate) struct MemoryGate {
     limit_bytes: u64,
-    used_bytes: fn() -> u64,
+    meter: Arc<dyn MemoryMeter>,
     queue: Mutex<Queue>,
 }
 
 impl Default for MemoryGate {
     /// Returns a gate that admits everything.
     fn default() -> MemoryGate {
-        MemoryGate::new(u64::MAX, || 0)
+        MemoryGate::new(u64::MAX, Arc::new(EndlessMemory))
     }
 }
 
 impl MemoryGate {
-    pub(crate) fn new(limit_bytes: u64, used_bytes: fn() -> u64) -> MemoryGate {
+    pub(crate) fn new(limit_bytes: u64, meter: Arc<dyn MemoryMeter>) -> MemoryGate {
         MemoryGate {
             limit_bytes,
-            used_bytes,
+            meter,
             queue: Mutex::default(),
         }
     }
@@ -87,7 +88,7 @@ impl MemoryGate {
         let earlier_bytes: u64 = earlier.map(|(_, waiter)| waiter.bytes).sum();
         let promised_bytes = queue.reserved_bytes + earlier_bytes;
         // Measured under the lock, so that a released reservation is already part of the figure.
-        if (self.used_bytes)() + promised_bytes + bytes <= self.limit_bytes {
+        if self.meter.used_bytes() + promised_bytes + bytes <= self.limit_bytes {
             queue.reserved_bytes += bytes;
             return Admission::Granted;
         }
@@ -104,6 +105,11 @@ impl MemoryGate {
         Admission::Wait(ticket)
     }
 
+    /// Removes a request that will not be retried, so that it delays no later one.
+    pub(crate) fn cancel(&self, ticket: Ticket) {
+        self.lock().waiters.remove(&ticket);
+    }
+
     /// Ends a reservation, once its memory is allocated or no longer needed.
     pub(crate) fn release(&self, bytes: u64, now_ms: u64) {
         let mut queue = self.lock();
@@ -118,8 +124,18 @@ impl MemoryGate {
         queue.reserved_bytes > 0 || is_recent
     }
 
-    pub(crate) fn used_bytes(&self) -> u64 {
-        (self.used_bytes)()
+    pub(crate) fn meter(&self) -> &dyn MemoryMeter {
+        &*self.meter
+    }
+
+    /// Panics unless the gate has exactly these reservations, and no ticket but these.
+    pub(crate) fn assert_invariants(&self, reserved_bytes: u64, tickets: &[Ticket]) {
+        let queue = self.lock();
+        assert_eq!(queue.reserved_bytes, reserved_bytes, "reserved bytes");
+        assert!(
+            queue.waiters.keys().all(|ticket| tickets.contains(ticket)),
+            "a ticket has outlived its connection"
+        );
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
@@ -142,7 +158,7 @@ mod tests {
 
     /// Returns a gate with 40 bytes free.
     fn gate() -> MemoryGate {
-        MemoryGate::new(100, || 60)
+        MemoryGate::new(40, Arc::new(EndlessMemory))
     }
 
     fn must_wait(gate: &MemoryGate, ticket: Option<Ticket>, bytes: u64, now_ms: u64) -> Ticket {

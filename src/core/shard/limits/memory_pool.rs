@@ -16,6 +16,7 @@
 //! two levels, and the largest connections are closed if none is left there.
 
 use falconer_wire::limits::QUEUED_BYTES_MAX;
+use falconer_wire::mutant;
 use std::collections::BTreeMap;
 
 /// What the kernel charges to the server's cgroup for an idle socket. It is not resident memory.
@@ -94,6 +95,11 @@ impl EvictionRank {
     const AGE_STEPS_MAX: u64 = 10;
 
     pub(crate) fn new(bytes: u64, transfer_ms: u64) -> EvictionRank {
+        let transfer_ms = if mutant!(FastTransfersRankAsSlow) {
+            u64::MAX
+        } else {
+            transfer_ms
+        };
         EvictionRank {
             rounded_bytes: bytes.next_multiple_of(bytes.next_power_of_two().div_ceil(16)),
             age_steps: (transfer_ms / Self::AGE_STEP_MS).min(Self::AGE_STEPS_MAX),
@@ -297,7 +303,9 @@ impl MemoryPool {
 
     /// Records that clients have read part of the long responses that are being sent.
     pub(crate) fn on_output_read(&mut self, bytes: u64) {
-        if let Some(stall) = &mut self.stall {
+        if let Some(stall) = &mut self.stall
+            && !mutant!(SlowReadersCountAsStalled)
+        {
             stall.read_bytes += bytes;
         }
     }
@@ -427,6 +435,16 @@ impl MemoryPool {
         let buffers = self.total(|shard| shard.buffer_bytes);
         let watches = self.total(|shard| shard.watch_bytes);
         (watches + buffers.saturating_sub(self.frames_bytes)).saturating_sub(self.reserve_bytes())
+    }
+
+    /// Panics unless the pool knows `reported` as the shard's usage, and can collect what it is owed.
+    pub(crate) fn assert_invariants(&self, shard: u16, reported: ShardMemory) {
+        let known = self.shards.get(&shard).map(|entry| entry.memory);
+        assert_eq!(known.unwrap_or_default(), reported);
+        assert!(
+            self.owed_bytes <= self.total(|shard| shard.buffer_bytes + shard.watch_bytes),
+            "an eviction is to free more than the clients hold"
+        );
     }
 
     fn total(&self, of: fn(&ShardMemory) -> u64) -> u64 {

@@ -152,6 +152,10 @@ impl ShardContext {
     }
 
     fn admit_overdue(&mut self, buffer_bytes: u64, client_deadline_ms: u64) -> bool {
+        if falconer_wire::mutant!(OverdueRequestsKeepWaiting) {
+            return false;
+        }
+
         let grant = self.budgets.grant();
         // During an eviction, the request could make its own connection the largest.
         let has_memory = buffer_bytes < grant.overdue_pause_at_bytes && grant.eviction.is_none();

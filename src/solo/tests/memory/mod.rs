@@ -1,0 +1,214 @@
+//! Shards that run out of memory. The memory is a model, so these tests are deterministic and need
+//! no cgroup. Each known bug must make its scenario fail.
+
+mod client;
+mod crowd;
+mod model;
+
+use client::{Behaviour, Client, VALUE_BYTES, Work};
+use crowd::Crowd;
+use falconer_wire::marks;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+
+const WRITE: Work = Work::Write(VALUE_BYTES);
+
+/// Runs a scenario, and again with a known bug, which must cause the panic `symptom`.
+fn detects(bug: &'static str, symptom: &str, scenario: fn()) {
+    scenario();
+    if !marks::PRESENT {
+        return;
+    }
+
+    marks::activate(Some(bug));
+    let outcome = std::panic::catch_unwind(scenario);
+    marks::activate(None);
+
+    let panic = outcome.expect_err("the scenario does not detect the bug");
+    let formatted = panic.downcast_ref::<String>().map(String::as_str);
+    let message = formatted.or(panic.downcast_ref::<&str>().copied());
+    assert!(message.unwrap().contains(symptom), "{message:?}");
+}
+
+fn are_done(clients: &[Client]) -> bool {
+    clients.iter().all(Client::is_done)
+}
+
+fn assert_connected(clients: &[Client]) {
+    let closed = clients.iter().filter(|client| client.is_closed).count();
+    assert_eq!(closed, 0, "bystanders were closed");
+    assert!(clients.iter().all(|client| client.errors == 0));
+}
+
+/// A client library disconnects after two thirds of its session timeout without a response.
+fn assert_no_timeout(client: &Client) {
+    assert!(
+        client.longest_wait_ms < client.behaviour.timeout_ms * 2 / 3,
+        "a client timed out after {} ms: {:?}",
+        client.longest_wait_ms,
+        client.behaviour
+    );
+}
+
+/// A client with a short session that makes a large request every 300 ms.
+fn bystander(work: Work) -> Behaviour {
+    Behaviour {
+        pause_ms: 300,
+        timeout_ms: 4000,
+        ..Behaviour::fast(work, 12)
+    }
+}
+
+fn slow(work: Work, requests: usize, bytes_per_s: usize) -> Behaviour {
+    Behaviour {
+        bytes_per_s,
+        ..Behaviour::fast(work, requests)
+    }
+}
+
+/// A client that stops in the middle of a large request or response.
+fn silent(work: Work) -> Behaviour {
+    Behaviour {
+        bytes_max: VALUE_BYTES / 2,
+        ..Behaviour::fast(work, 1)
+    }
+}
+
+fn leaker() -> Behaviour {
+    Behaviour {
+        depth: 1000,
+        ..Behaviour::fast(Work::Watch, 10_000_000)
+    }
+}
+
+/// A client that sets its watches one by one, while a leaker sets its own.
+fn watcher() -> Behaviour {
+    Behaviour::fast(Work::Watch, 100)
+}
+
+fn random_behaviour(rng: &mut StdRng) -> Behaviour {
+    let work = *[Work::Read, WRITE].choose(rng).unwrap();
+    let behaviour = match rng.random_range(0..50) {
+        0 => leaker(),
+        1..5 => watcher(),
+        5..8 => Behaviour {
+            requests: 3,
+            ..bystander(work)
+        },
+        8..30 => silent(work),
+        _ => slow(work, 2, rng.random_range(100_000..1_000_000)),
+    };
+    Behaviour {
+        start_ms: rng.random_range(0..1000),
+        ..behaviour
+    }
+}
+
+/// Returns whether the server has closed a connection.
+fn run_random_crowd(seed: u64) -> bool {
+    let rng = &mut StdRng::seed_from_u64(seed);
+    let size = rng.random_range(10..250);
+    let behaviours: Vec<_> = (0..size).map(|_| random_behaviour(rng)).collect();
+    let mut crowd = Crowd::new(rng.random_range(1..5), &behaviours);
+
+    let is_silent = |client: &Client| client.behaviour.bytes_max < usize::MAX;
+    crowd.run_until(60_000, |clients| {
+        clients.iter().all(|c| c.is_done() || is_silent(c))
+    });
+    for client in crowd.clients.iter().filter(|client| !is_silent(client)) {
+        assert_no_timeout(client);
+    }
+
+    let has_evicted = crowd.clients.iter().any(|client| client.is_closed);
+    crowd.disperse();
+    has_evicted
+}
+
+#[test]
+fn random_crowds_stay_within_the_memory_and_nobody_waits_for_ever() {
+    let has_evicted = |seed: &u64| {
+        let outcome = std::panic::catch_unwind(|| run_random_crowd(*seed));
+        outcome.unwrap_or_else(|_| panic!("seed {seed} failed"))
+    };
+    assert!((0..12).filter(has_evicted).count() >= 6);
+}
+
+#[test]
+fn one_kind_of_use_may_take_all_free_memory() {
+    let many_watches = Behaviour {
+        requests: 160_000,
+        ..leaker()
+    };
+    for behaviours in [vec![many_watches], vec![silent(Work::Read); 80]] {
+        let mut crowd = Crowd::new(2, &behaviours);
+        crowd.run_for(5000);
+        assert_connected(&crowd.clients);
+        assert!(crowd.budgets.reclaimable_bytes() > model::MEMORY_BYTES / 2);
+    }
+}
+
+#[test]
+fn slow_readers_take_turns_when_their_responses_exceed_the_memory() {
+    detects(
+        "SlowReadersCountAsStalled",
+        "bystanders were closed",
+        || {
+            let mut crowd = Crowd::new(2, &[slow(Work::Read, 2, 150_000); 130]);
+            crowd.run_until(30_000, are_done);
+            assert_connected(&crowd.clients);
+        },
+    );
+}
+
+/// Runs two bystanders on different shards, beside a crowd that wants more than all memory.
+fn bystanders_beside(work: Work, member: Behaviour) {
+    let behaviours = [vec![bystander(work); 2], vec![member; 200]].concat();
+    let mut crowd = Crowd::new(2, &behaviours);
+    crowd.run_until(60_000, |clients| {
+        assert_no_timeout(&clients[0]);
+        assert_no_timeout(&clients[1]);
+        are_done(&clients[..2])
+    });
+    assert_connected(&crowd.clients[..2]);
+}
+
+#[test]
+fn a_request_gets_memory_before_its_client_times_out() {
+    detects("OverdueRequestsKeepWaiting", "timed out", || {
+        for work in [Work::Read, WRITE] {
+            bystanders_beside(work, slow(work, 10, 50_000));
+        }
+    });
+}
+
+#[test]
+fn among_equally_large_transfers_the_slow_ones_are_closed() {
+    detects("FastTransfersRankAsSlow", "bystanders were closed", || {
+        let reader = Behaviour {
+            start_ms: 500,
+            bytes_per_s: 5_000_000,
+            ..bystander(Work::Read)
+        };
+        let mut crowd = Crowd::new(
+            2,
+            &[vec![silent(Work::Read); 200], vec![reader; 4]].concat(),
+        );
+        crowd.run_until(60_000, |clients| are_done(&clients[200..]));
+        assert_connected(&crowd.clients[200..]);
+    });
+}
+
+#[test]
+fn large_writes_leave_no_reservation_and_no_ticket_behind() {
+    detects("TicketOutlivesConnection", "a ticket has outlived", || {
+        let mut crowd = Crowd::new(3, &[Behaviour::fast(Work::Write(6_000_000), 2); 12]);
+        for number in 0..8 {
+            crowd.run_for(50);
+            crowd.hang_up(number);
+        }
+
+        crowd.run_until(60_000, are_done);
+        crowd.disperse();
+    });
+}

@@ -1,0 +1,48 @@
+//! The memory of a modelled process: a fixed base, the tree, and each shard's buffers and watches.
+//! Freed memory stays resident for a while, and no other part can use it meanwhile.
+
+use crate::SoloServer;
+use falconer_core::shard::{MemoryMeter, Shard};
+use std::collections::VecDeque;
+use std::sync::Mutex;
+
+pub(super) const MEMORY_BYTES: u64 = 64 << 20;
+pub(super) const BASE_BYTES: u64 = 6 << 20;
+const RELEASE_MS: u64 = 100;
+
+#[derive(Default)]
+pub(super) struct ModelMemory {
+    /// The size of each part at each recent step.
+    recent: Mutex<VecDeque<(u64, Vec<usize>)>>,
+}
+
+impl ModelMemory {
+    pub(super) fn record(&self, server: &SoloServer) {
+        let mut parts = vec![server.pipeline.tree().memory_bytes()];
+        for shard in &server.shards {
+            parts.extend([buffer_bytes(shard), watch_bytes(shard)]);
+        }
+
+        let mut recent = self.recent.lock().unwrap();
+        recent.retain(|(at_ms, _)| server.now.ms < at_ms + RELEASE_MS);
+        recent.push_back((server.now.ms, parts));
+    }
+}
+
+impl MemoryMeter for ModelMemory {
+    fn used_bytes(&self) -> u64 {
+        let recent = self.recent.lock().unwrap();
+        let part_count = recent.front().map_or(0, |(_, parts)| parts.len());
+        let resident = |part: usize| recent.iter().map(|(_, parts)| parts[part]).max();
+        BASE_BYTES + (0..part_count).filter_map(resident).sum::<usize>() as u64
+    }
+}
+
+fn buffer_bytes(shard: &Shard) -> usize {
+    let sizes = shard.conns().map(|conn| conn.unparsed() + conn.queued());
+    sizes.sum()
+}
+
+fn watch_bytes(shard: &Shard) -> usize {
+    shard.watches().memory_bytes()
+}
