@@ -142,7 +142,11 @@ pub(crate) enum PipelineMessage {
         took_ms: u64,
     },
     /// The size that the tree may reach before the process runs out of memory.
-    TreeBudget(u64),
+    TreeBudget {
+        bytes: u64,
+        /// What it may take from clients in addition.
+        client_bytes: u64,
+    },
     /// A core has closed its client connections.
     Evicted,
     /// The server is shutting down.

@@ -250,6 +250,8 @@ struct ConnectionWatches {
     bytes: usize,
     /// The connection has caught up on backlogged events up to this number.
     caught_up_to: u64,
+    /// The connection is closed, and its watches are being dropped.
+    is_closed: bool,
 }
 
 /// Estimates the memory used by one watch, assuming that no other connection watches the path.
@@ -290,6 +292,8 @@ pub struct Watches {
     bytes: usize,
     /// Unlike `bytes`, this counts each path once.
     memory_bytes: usize,
+    /// The part of `bytes` that belongs to closed connections.
+    closed_bytes: usize,
     /// The memory of the other shards' watches, which count towards the same limit.
     pub(crate) bytes_elsewhere: usize,
     /// Number of recursive watches per tree level.
@@ -316,6 +320,7 @@ impl Watches {
             child_watches: 0,
             bytes: 0,
             memory_bytes: 0,
+            closed_bytes: 0,
             bytes_elsewhere: 0,
             recursive: BTreeMap::new(),
             anchored: BTreeMap::new(),
@@ -363,6 +368,16 @@ impl Watches {
     pub fn check(&self, path: &str, conn: ConnId, kind: WatcherType) -> bool {
         self.find(path)
             .is_some_and(|at| self.modes(at, conn.0) & kind.modes() != 0)
+    }
+
+    /// Notes that a connection will set no more watches, and that [`Watches::drop_conn`] follows.
+    pub(crate) fn mark_closed(&mut self, conn: ConnId) {
+        if let Some(watching) = self.conns.get_mut(&conn.0)
+            && !watching.is_closed
+        {
+            watching.is_closed = true;
+            self.closed_bytes += watching.bytes;
+        }
     }
 
     /// Removes a closed connection's watches on up to `limit` paths. Returns the number of paths.
@@ -487,10 +502,12 @@ impl Watches {
         if modes == 0 && watching.paths.remove(&at) {
             watching.bytes -= bytes;
             self.bytes -= bytes;
+            self.closed_bytes -= if watching.is_closed { bytes } else { 0 };
             self.memory_bytes -= WATCHER_BYTES;
         } else if modes != 0 && watching.paths.insert(at) {
             watching.bytes += bytes;
             self.bytes += bytes;
+            self.closed_bytes += if watching.is_closed { bytes } else { 0 };
             self.memory_bytes += WATCHER_BYTES;
         }
         if watching.paths.is_empty() {
@@ -641,11 +658,21 @@ impl Watches {
         self.memory_bytes
     }
 
-    /// Estimates a connection's part of [`Watches::memory_bytes`]. The watchers of a path share its
-    /// cost, and a few of the connection's paths stand for all.
+    /// Returns the least memory that remains once the watches of closed connections are dropped.
+    pub(crate) fn open_memory_bytes(&self) -> usize {
+        self.memory_bytes.saturating_sub(self.closed_bytes)
+    }
+
+    /// Returns whether the tables hold memory that they are about to free.
+    pub(crate) fn is_freeing(&self) -> bool {
+        self.closed_bytes > 0
+    }
+
+    /// Estimates an open connection's part of [`Watches::memory_bytes`]. The watchers of a path share
+    /// its cost, and a few of the connection's paths stand for all.
     pub(crate) fn memory_of(&self, conn: ConnId) -> usize {
         const SAMPLES_PER_END: usize = 8;
-        let Some(watching) = self.conns.get(&conn.0) else {
+        let Some(watching) = self.conns.get(&conn.0).filter(|own| !own.is_closed) else {
             return 0;
         };
 

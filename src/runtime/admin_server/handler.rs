@@ -321,12 +321,16 @@ impl AdminHandler {
             .admission
             .set_loads(|shard| stats.resources.shard_percent(shard));
         if stats.serving {
-            let budget = self
+            // Read first: memory that is returned in between must not be missing from both figures.
+            let client_bytes = self.server.budgets.reclaimable_bytes(stats.uptime_ms);
+            let bytes = self
                 .server
                 .plan
                 .tree_budget(stats.memory_parts.tree, memory::anonymous_bytes());
-            self.server
-                .post_pipeline(PipelineMessage::TreeBudget(budget));
+            self.server.post_pipeline(PipelineMessage::TreeBudget {
+                bytes,
+                client_bytes,
+            });
         }
         let to_wall = stats.now_ms - stats.uptime_ms as i64;
         let slowest = reports

@@ -180,6 +180,9 @@ impl WatchDelivery {
     /// Drops the connection's responses at once, and its watches over the next iterations.
     pub(crate) fn on_conn_closed(&mut self, conn: ConnId) {
         self.withheld.remove(&conn);
+        if !falconer_wire::mutant!(ClosedWatchesCount) {
+            self.watches.mark_closed(conn);
+        }
         self.closed.push_back(conn);
         self.drop_watches();
     }

@@ -45,9 +45,13 @@ impl SharedBudgets {
         }
     }
 
-    /// Returns the memory that the shards would take back from their clients for the tree.
-    pub fn reclaimable_bytes(&self) -> u64 {
-        self.pool.lock().expect("lock poisoned").reclaimable_bytes()
+    /// Returns the memory that the shards would take back from their clients for the tree, or have
+    /// taken back while the process still holds it.
+    pub fn reclaimable_bytes(&self, now_ms: u64) -> u64 {
+        self.pool
+            .lock()
+            .expect("lock poisoned")
+            .bytes_for_tree(now_ms)
     }
 
     pub(crate) fn sessions(&self) -> MutexGuard<'_, SessionUsage> {

@@ -15,6 +15,7 @@
 //! A request is overdue if its client would soon time out. It then takes memory between the first
 //! two levels, and the largest connections are closed if none is left there.
 
+use super::freed_memory::FreedMemory;
 use falconer_wire::limits::QUEUED_BYTES_MAX;
 use falconer_wire::mutant;
 use std::collections::BTreeMap;
@@ -50,7 +51,10 @@ pub(crate) struct ShardMemory {
     pub buffer_bytes: u64,
     /// Memory that admitted requests have yet to allocate.
     pub promised_bytes: u64,
+    /// The watches of open connections.
     pub watch_bytes: u64,
+    /// The shard has yet to free the memory of other watches.
+    pub is_freeing_watches: bool,
     pub connections: u64,
     /// An overdue request finds no memory.
     pub has_overdue_request: bool,
@@ -158,6 +162,8 @@ struct ShardEntry {
     reported_ms: u64,
     /// Set once it has ranked its connections for the current eviction.
     highest_rank: Option<EvictionRank>,
+    /// `memory` still includes connections that the shard has closed since.
+    is_outdated: bool,
 }
 
 /// A time in which requests have waited and the connections that hold the memory have freed little.
@@ -188,6 +194,7 @@ pub(crate) struct MemoryPool {
     /// The start of the last eviction, and the lowest memory in use since then.
     evicted_ms: u64,
     lowest_used_bytes: u64,
+    freed: FreedMemory,
 }
 
 impl Default for MemoryPool {
@@ -210,6 +217,7 @@ impl MemoryPool {
             ranking: Ranking::default(),
             evicted_ms: 0,
             lowest_used_bytes: 0,
+            freed: FreedMemory::default(),
         }
     }
 
@@ -233,9 +241,12 @@ impl MemoryPool {
         let entry = self.shards.entry(shard).or_default();
         entry.memory = own;
         entry.reported_ms = now_ms;
+        entry.is_outdated = false;
 
         let used = reading.resident_bytes + self.total(|shard| shard.connections) * SOCKET_BYTES;
         let committed = used + self.total(|shard| shard.promised_bytes);
+        self.update_freed(used, now_ms);
+
         let buffers = self.total(|shard| shard.buffer_bytes);
         let buffer_reserve = self.reserve_bytes() + self.frames_bytes;
         let free_below = |level: u64, used: u64| {
@@ -259,7 +270,11 @@ impl MemoryPool {
         } else {
             self.stall = None;
         }
-        self.evict_above(close_level, used, now_ms);
+
+        // Memory that is on its way back closes no connection, as long as the process is safe.
+        let safe_level = self.memory_bytes / 16 * 15;
+        let raised_level = (close_level + self.freed.bytes(now_ms)).min(safe_level);
+        self.evict_above(close_level.max(raised_level), used, now_ms);
 
         let is_short = committed >= pause_level;
         self.owed_bytes = if is_short {
@@ -290,6 +305,14 @@ impl MemoryPool {
             step_bytes: free.div_ceil(GRANT_DIVISOR),
             until_ms: now_ms + report_ms,
         }
+    }
+
+    fn update_freed(&mut self, used: u64, now_ms: u64) {
+        let held = self.total(|own| own.buffer_bytes - own.promised_bytes + own.watch_bytes);
+        let is_freeing = self.total(|own| own.is_freeing_watches.into()) > 0;
+        let step_bytes = self.margin_bytes() / 4;
+        self.freed
+            .update(held, used, is_freeing, step_bytes, now_ms);
     }
 
     fn frame_cutoff_ms(&self, now_ms: u64) -> u64 {
@@ -337,7 +360,10 @@ impl MemoryPool {
         }
 
         let (highest, _) = conns.next().unwrap_or_default();
-        self.shards.entry(shard).or_default().highest_rank = Some(highest);
+        let entry = self.shards.entry(shard).or_default();
+        entry.highest_rank = Some(highest);
+        entry.is_outdated |= count > 0;
+
         if !self.must_close(highest.max(highest_elsewhere)) {
             self.owed_bytes = 0;
         }
@@ -409,6 +435,14 @@ impl MemoryPool {
     /// resident. It is reused first. Only further growth therefore shows that more must be freed.
     fn evict_above(&mut self, close_level: u64, used: u64, now_ms: u64) {
         self.lowest_used_bytes = self.lowest_used_bytes.min(used);
+
+        // The connections that were just closed may have freed enough.
+        let is_awaited =
+            |entry: &ShardEntry| entry.is_outdated && now_ms < entry.reported_ms + SILENT_MS;
+        if self.shards.values().any(is_awaited) {
+            return;
+        }
+
         let level = close_level.max(self.lowest_used_bytes + self.margin_bytes() / 4);
         let is_exhausted = used > self.exhausted_level() && now_ms >= self.evicted_ms + RELEASE_MS;
 
@@ -430,8 +464,13 @@ impl MemoryPool {
         self.optional_bytes = 0;
     }
 
+    /// Returns the memory of clients that the tree can count on.
+    pub(crate) fn bytes_for_tree(&self, now_ms: u64) -> u64 {
+        self.reclaimable_bytes() + self.freed.bytes(now_ms)
+    }
+
     /// Returns what clients hold beyond their reserve.
-    pub(crate) fn reclaimable_bytes(&self) -> u64 {
+    fn reclaimable_bytes(&self) -> u64 {
         let buffers = self.total(|shard| shard.buffer_bytes);
         let watches = self.total(|shard| shard.watch_bytes);
         (watches + buffers.saturating_sub(self.frames_bytes)).saturating_sub(self.reserve_bytes())
@@ -479,11 +518,9 @@ mod tests {
     fn holding(buffer_mib: u64, watch_mib: u64) -> ShardMemory {
         ShardMemory {
             buffer_bytes: buffer_mib * MIB,
-            promised_bytes: 0,
             watch_bytes: watch_mib * MIB,
             connections: 1,
-            has_overdue_request: false,
-            oldest_frame_ms: None,
+            ..ShardMemory::default()
         }
     }
 
@@ -686,12 +723,28 @@ mod tests {
         pool.report(0, holding(0, 400), resident(450, 0));
         assert_eq!(victims(&mut pool, 0, &[40; 10], 0), 1);
 
+        pool.report(0, holding(0, 360), resident(450, 1));
         let mut eviction = |mib| {
             pool.report(0, holding(0, 360), resident(mib, 60_000))
                 .eviction
         };
         assert_eq!(eviction(450), None);
         assert!(eviction(453).is_some());
+    }
+
+    #[test]
+    fn memory_on_its_way_back_closes_no_connection_while_the_process_is_safe() {
+        let mut pool = pool();
+        pool.report(0, holding(0, 400), resident(450, 0));
+        assert_eq!(victims(&mut pool, 0, &[300, 100], 0), 1);
+        assert_eq!(
+            pool.report(1, holding(0, 0), resident(455, 1)).eviction,
+            None
+        );
+
+        let mut eviction = |mib| pool.report(0, holding(0, 100), resident(mib, 2)).eviction;
+        assert_eq!(eviction(479), None);
+        assert!(eviction(481).is_some());
     }
 
     #[test]

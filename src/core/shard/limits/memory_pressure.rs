@@ -6,7 +6,7 @@ use super::scheduler::WaitReason;
 use crate::conn_id::ConnId;
 use crate::shard::connection::conn::{ClientConn, ConnPhase, SPARE_BYTES_MAX};
 use crate::shard::context::ShardContext;
-use crate::shard::{ConnectionCounts, Shard};
+use crate::shard::{ConnectionCounts, Shard, ShardAction};
 use falconer_wire::limits::SMALL_SHARE;
 
 /// Connections or sessions that an address may have although memory is short.
@@ -24,7 +24,8 @@ impl Shard {
             buffer_bytes: usage.buffer_bytes(),
             // The smallest write makes the sequencer copy a connection's identities.
             promised_bytes: usage.promised_bytes + usage.identity_bytes,
-            watch_bytes: self.watches().memory_bytes() as u64,
+            watch_bytes: self.watches().open_memory_bytes() as u64,
+            is_freeing_watches: self.watches().is_freeing(),
             connections: self.cx.conns.count() as u64,
             has_overdue_request: self.cx.budgets.waiters.has_overdue(self.cx.now_ms),
             oldest_frame_ms: self.cx.budgets.waiters.oldest_frame_ms(self.cx.now_ms),
@@ -97,9 +98,11 @@ impl Shard {
             let transfer_ms = conn.transfer_ms(self.cx.now_us);
             (EvictionRank::new(bytes, transfer_ms), bytes, conn.id)
         };
+
+        // A closing connection keeps its output until its client reads it, so it pays like any other.
         let mut ranked: Vec<_> = self
             .conns()
-            .filter(|conn| conn.phase != ConnPhase::Closing)
+            .filter(|conn| !conn.is_aborted)
             .map(rank)
             .filter(|(_, bytes, _)| *bytes > 0)
             .collect();
@@ -233,6 +236,11 @@ impl ShardContext {
     /// an error in a response. The session stays, so that the client can move to another server.
     #[cold]
     fn close_for_memory(&mut self, conn: &mut ClientConn, watch_bytes: usize) {
+        if conn.phase == ConnPhase::Closing {
+            conn.abort();
+            return self.actions.push(ShardAction::Close(conn.id));
+        }
+
         let requests = conn.unparsed().max(conn.memory_wait.admitted_bytes()) + conn.identity_bytes;
         let output = conn.queued() + conn.held_reply_bytes();
         let limit = if watch_bytes + conn.event_bytes > (watch_bytes + requests + output) / 2 {

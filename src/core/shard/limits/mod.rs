@@ -13,6 +13,7 @@
 pub mod bounds;
 pub(super) mod budgets;
 pub(super) mod client_limit;
+mod freed_memory;
 pub(super) mod large_requests;
 pub(super) mod memory_gate;
 pub(super) mod memory_limits;

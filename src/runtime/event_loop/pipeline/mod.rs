@@ -481,11 +481,12 @@ impl PipelineDriver {
         match message {
             PipelineMessage::Begin => self.pipeline.begin(now),
             PipelineMessage::Done(done) => self.on_task_done(done, now),
-            PipelineMessage::TreeBudget(bytes) => {
-                let client_bytes = self.server.budgets.reclaimable_bytes() as usize;
-                self.pipeline
-                    .cap_tree_beside_clients(bytes as usize, client_bytes, now)
-            }
+            PipelineMessage::TreeBudget {
+                bytes,
+                client_bytes,
+            } => self
+                .pipeline
+                .cap_tree_beside_clients(bytes as usize, client_bytes as usize, now),
             PipelineMessage::Evicted => self.pipeline.evicted(),
             PipelineMessage::Scrubbed {
                 zxid,

@@ -63,6 +63,7 @@ pub(super) struct Client {
     pub is_paused: bool,
     /// The server or the client has closed the connection.
     pub is_closed: bool,
+    pub has_sent_garbage: bool,
     pub responses: usize,
     pub errors: usize,
     /// The longest time for which a request was outstanding and no response arrived.
@@ -84,6 +85,7 @@ impl Client {
             socket,
             is_paused: false,
             is_closed: false,
+            has_sent_garbage: false,
             responses: 0,
             errors: 0,
             longest_wait_ms: 0,

@@ -21,7 +21,7 @@ const EVICTION_MS: u64 = 200;
 pub(super) struct Crowd {
     pub clients: Vec<Client>,
     pub memory: Arc<ModelMemory>,
-    pub budgets: Arc<SharedBudgets>,
+    budgets: Arc<SharedBudgets>,
     server: SoloServer,
     by_socket: HashMap<SoloClient, usize>,
     /// When the clients last wanted more memory than they may have.
@@ -97,13 +97,24 @@ impl Crowd {
         client.close(&mut self.server.shards[client.socket.shard]);
     }
 
+    /// Makes the server close a connection, which stays until its client has read its output.
+    pub(super) fn send_garbage(&mut self, number: usize) {
+        let client = &mut self.clients[number];
+        client.has_sent_garbage = true;
+        self.server.shards[client.socket.shard].receive(client.socket.conn, &[0xff; 16]);
+    }
+
+    pub(super) fn reclaimable_bytes(&self) -> u64 {
+        self.budgets.reclaimable_bytes(self.server.now.ms)
+    }
+
     /// Disconnects all clients, and checks that nothing of theirs remains.
     pub(super) fn disperse(mut self) {
         for number in 0..self.clients.len() {
             self.hang_up(number);
         }
         self.run_for(4000);
-        assert_eq!(self.budgets.reclaimable_bytes(), 0);
+        assert_eq!(self.reclaimable_bytes(), 0);
     }
 
     /// Runs one iteration of every event loop.
@@ -172,6 +183,9 @@ impl Crowd {
                 ShardAction::Flush(conn) => self.clients[client_of(conn)].flush(shard),
                 ShardAction::Pause(conn) => self.clients[client_of(conn)].is_paused = true,
                 ShardAction::Resume(conn) => self.clients[client_of(conn)].is_paused = false,
+                ShardAction::Close(conn)
+                    if self.clients[client_of(conn)].has_sent_garbage
+                        && !shard.is_aborted(conn) => {}
                 ShardAction::Close(conn) => {
                     let is_short = self.short_ms.is_some_and(|ms| now_ms <= ms + EVICTION_MS);
                     assert!(is_short, "a connection was closed while memory was free");

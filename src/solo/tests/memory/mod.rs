@@ -144,7 +144,7 @@ fn one_kind_of_use_may_take_all_free_memory() {
         let mut crowd = Crowd::new(2, &behaviours);
         crowd.run_for(5000);
         assert_connected(&crowd.clients);
-        assert!(crowd.budgets.reclaimable_bytes() > model::MEMORY_BYTES / 2);
+        assert!(crowd.reclaimable_bytes() > model::MEMORY_BYTES / 2);
     }
 }
 
@@ -211,4 +211,55 @@ fn large_writes_leave_no_reservation_and_no_ticket_behind() {
         crowd.run_until(60_000, are_done);
         crowd.disperse();
     });
+}
+
+/// Runs a leaker, a writer that adds 4 MB per second to the tree, and 20 watchers.
+fn leak_beside(watcher: Behaviour) -> Crowd {
+    let writer = Behaviour {
+        start_ms: 300,
+        depth: 4,
+        ..slow(Work::Create(20_000), 400, 4_000_000)
+    };
+    Crowd::new(2, &[vec![leaker(), writer], vec![watcher; 20]].concat())
+}
+
+#[test]
+fn closing_a_leaker_closes_no_bystander() {
+    detects("ClosedWatchesCount", "bystanders were closed", || {
+        // These watchers together hold more than the clients' reserve.
+        let large = Behaviour {
+            requests: 1000,
+            depth: 10,
+            ..watcher()
+        };
+        for mut crowd in [watcher(), large].map(leak_beside) {
+            crowd.run_until(10_000, |clients| clients[0].is_closed);
+            assert!(!crowd.clients[1].is_done(), "the tree is still growing");
+
+            crowd.run_until(10_000, are_done);
+            assert_connected(&crowd.clients[1..]);
+        }
+    });
+}
+
+#[test]
+fn the_unread_output_of_closing_connections_closes_no_bystander() {
+    let writer = Behaviour {
+        start_ms: 500,
+        ..slow(Work::Create(20_000), 1300, 4_000_000)
+    };
+    let behaviours = [
+        vec![silent(Work::Read); 60],
+        vec![watcher(); 20],
+        vec![writer],
+    ];
+    let mut crowd = Crowd::new(2, &behaviours.concat());
+    crowd.run_for(400);
+    for number in 0..60 {
+        crowd.send_garbage(number);
+    }
+
+    crowd.run_until(30_000, |clients| are_done(&clients[60..]));
+    assert_connected(&crowd.clients[60..]);
+    assert!(crowd.clients.iter().any(|client| client.is_closed));
 }
