@@ -116,7 +116,9 @@ impl Shard {
         self.cx.now_ms = now_us / 1000;
         self.cx.metrics.begin_iteration(now_us);
         self.cx.scheduler.begin_iteration(self.cx.now_ms);
-        self.delivery.begin_iteration();
+        let is_memory_short = self.cx.budgets.grant().reserve_bytes.is_some();
+        self.delivery
+            .begin_iteration(is_memory_short, self.cx.now_ms);
         self.check_lease();
         self.cx.exchange_usage(self.delivery.watches_mut());
         self.check_memory();

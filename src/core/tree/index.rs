@@ -86,6 +86,14 @@ impl SlotIndex {
         }
     }
 
+    /// Frees the unused capacity of one table. Returns its number of entries, or `None` if `at` is
+    /// beyond the last table.
+    pub(crate) fn shrink_part(&mut self, at: usize, hash_of: impl Fn(u32) -> u32) -> Option<usize> {
+        let table = &mut self.parts.get_mut(at)?.table;
+        table.shrink_to_fit(|slot| spread(hash_of(*slot)));
+        Some(table.len())
+    }
+
     /// Splits table `at`, to which `hash` belongs, on the next hash bit.
     fn split(&mut self, at: usize, hash: u32, hash_of: &impl Fn(u32) -> u32) {
         let bits = self.parts[at].bits + 1;

@@ -88,6 +88,8 @@ impl NonFullChunks {
 pub(crate) struct Slab<T> {
     chunks: Vec<Option<Box<SlabChunk<T>>>>,
     non_full: NonFullChunks,
+    /// The only chunk that may be allocated although it is empty.
+    spare: Option<usize>,
 }
 
 impl<T: Default> Slab<T> {
@@ -95,6 +97,7 @@ impl<T: Default> Slab<T> {
         Slab {
             chunks: Vec::new(),
             non_full: NonFullChunks::default(),
+            spare: None,
         }
     }
 
@@ -106,6 +109,31 @@ impl<T: Default> Slab<T> {
             .flatten()
             .map(|chunk| usize::from(chunk.taken.count))
             .sum()
+    }
+
+    /// Returns the number of slots that take memory.
+    pub(crate) fn capacity(&self) -> usize {
+        self.chunks.iter().flatten().count() * CHUNK_ENTRIES
+    }
+
+    /// Returns the highest occupied slot below `end`.
+    pub(crate) fn last_below(&self, end: u32) -> Option<u32> {
+        let (end_chunk, end_at) = split(end);
+        let candidates = &self.chunks[..self.chunks.len().min(end_chunk + 1)];
+        candidates
+            .iter()
+            .enumerate()
+            .rev()
+            .find_map(|(number, chunk)| {
+                let taken = &chunk.as_ref()?.taken;
+                let end_at = if number == end_chunk {
+                    end_at
+                } else {
+                    CHUNK_ENTRIES
+                };
+                let at = (0..end_at).rfind(|at| taken.has(*at))?;
+                Some((number * CHUNK_ENTRIES + at) as u32)
+            })
     }
 
     fn chunk(&self, slot: u32) -> Option<&SlabChunk<T>> {
@@ -173,12 +201,22 @@ impl<T: Default> Slab<T> {
         let entry = std::mem::take(&mut chunk.entries[at]);
         let empty = chunk.taken.count == 0;
         self.non_full.insert(at_chunk);
-        // Keep the chunk that is filled next, or alternating inserts and removals would allocate
-        // each time.
-        if empty && self.non_full.lowest() != Some(at_chunk) {
-            self.chunks[at_chunk] = None;
+        if empty {
+            self.on_emptied(at_chunk);
         }
         entry
+    }
+
+    /// Keeps the chunk that is filled next, or alternating inserts and removals would allocate each
+    /// time.
+    fn on_emptied(&mut self, chunk: usize) {
+        if self.non_full.lowest() != Some(chunk) {
+            self.chunks[chunk] = None;
+        } else if let Some(previous) = self.spare.replace(chunk)
+            && previous != chunk
+        {
+            self.chunks[previous].take_if(|spare| spare.taken.count == 0);
+        }
     }
 
     fn add_chunk(&mut self) -> usize {
@@ -250,6 +288,19 @@ mod tests {
             (0, 1)
         );
         assert_eq!(slab.insert(1), 0);
+    }
+
+    #[test]
+    fn a_slab_that_is_emptied_from_the_top_keeps_one_chunk() {
+        let mut slab = Slab::new();
+        for i in 0..5000u64 {
+            slab.insert(i);
+        }
+        for slot in (0..5000).rev() {
+            assert_eq!(slab.last_below(u32::MAX), Some(slot));
+            slab.remove(slot);
+        }
+        assert_eq!(slab.capacity(), CHUNK_ENTRIES);
     }
 
     #[test]

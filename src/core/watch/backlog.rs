@@ -218,6 +218,13 @@ impl EventBacklog {
             })
     }
 
+    /// Follows a path to another slot.
+    pub(super) fn renumber(&mut self, from: u32, to: u32) {
+        if let Some(pending) = self.paths.remove(&from) {
+            self.paths.insert(to, pending);
+        }
+    }
+
     /// Drops the path's events up to `until`, which none of its watchers still needs. Returns the
     /// number of steps taken.
     pub(super) fn drop_until(&mut self, at: u32, until: u64) -> u64 {

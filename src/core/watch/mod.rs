@@ -13,6 +13,7 @@
 //! then drops the event.
 
 mod backlog;
+mod compaction;
 mod filter;
 #[cfg(test)]
 mod model;
@@ -20,6 +21,7 @@ mod recursive;
 
 use backlog::EventBacklog;
 pub use backlog::PendingWatchEvent;
+use compaction::Compaction;
 use filter::FilterCounts;
 #[doc(hidden)]
 pub use filter::WatchFilter;
@@ -272,6 +274,7 @@ pub struct DataWatches {
 }
 
 /// A cursor over all watches that stays valid when watches change. The default is the start.
+/// It can miss a watch that is set meanwhile, or that a shard moves to free memory.
 #[derive(Clone, Copy, Default)]
 pub struct WatchTableCursor {
     conn: u64,
@@ -303,6 +306,7 @@ pub struct Watches {
     last_search: LastSearch,
     backlog: EventBacklog,
     summary: FilterCounts,
+    compaction: Compaction,
 }
 
 impl Watches {
@@ -327,6 +331,7 @@ impl Watches {
             last_search: LastSearch::default(),
             backlog: EventBacklog::default(),
             summary: FilterCounts::default(),
+            compaction: Compaction::default(),
         }
     }
 
@@ -509,6 +514,7 @@ impl Watches {
             self.bytes += bytes;
             self.closed_bytes += if watching.is_closed { bytes } else { 0 };
             self.memory_bytes += WATCHER_BYTES;
+            self.compaction.on_growth(self.memory_bytes);
         }
         if watching.paths.is_empty() {
             self.conns.remove(&conn);
@@ -665,7 +671,7 @@ impl Watches {
 
     /// Returns whether the tables hold memory that they are about to free.
     pub(crate) fn is_freeing(&self) -> bool {
-        self.closed_bytes > 0
+        self.closed_bytes > 0 || !self.compaction.is_idle()
     }
 
     /// Estimates an open connection's part of [`Watches::memory_bytes`]. The watchers of a path share

@@ -169,6 +169,8 @@ enum WatchTestStep {
     Remove(usize, u64, usize),
     Change(usize, usize),
     DropConn(u64),
+    /// Compaction reaches a path.
+    Move(usize),
 }
 
 /// The last two are not valid node paths, but can be watched.
@@ -207,6 +209,7 @@ fn step() -> impl Strategy<Value = WatchTestStep> {
         2 => (0..PATHS.len(), 1..6u64, 1..6usize).prop_map(|(p, c, k)| WatchTestStep::Remove(p, c, k)),
         8 => (0..PATHS.len() - 2, 0..3usize).prop_map(|(p, change)| WatchTestStep::Change(p, change)),
         1 => (1..6u64).prop_map(WatchTestStep::DropConn),
+        6 => (0..PATHS.len()).prop_map(WatchTestStep::Move),
     ]
 }
 
@@ -272,6 +275,11 @@ fn take(step: WatchTestStep, watches: &mut Watches, model: &mut WatchModel) {
         WatchTestStep::DropConn(conn) => {
             watches.drop_conn(ConnId(conn), usize::MAX);
             model.drop_conn(conn);
+        }
+        WatchTestStep::Move(path) => {
+            if let Some(at) = watches.find(PATHS[path]) {
+                watches.move_path(at);
+            }
         }
     }
 }
@@ -404,6 +412,7 @@ proptest! {
                         }
                     }
                 }
+                WatchTestStep::Move(_) => take(step, &mut watches, &mut model),
                 WatchTestStep::Add(_, conn, _)
                 | WatchTestStep::Remove(_, conn, _)
                 | WatchTestStep::DropConn(conn) => {

@@ -171,10 +171,15 @@ impl WatchDelivery {
         &mut self.watches
     }
 
-    pub(crate) fn begin_iteration(&mut self) {
+    pub(crate) fn begin_iteration(&mut self, is_memory_short: bool, now_ms: u64) {
         self.work = 0;
         self.watches_dropped = 0;
         self.drop_watches();
+
+        // Watches that are about to be dropped are not worth moving.
+        if self.closed.is_empty() && !falconer_wire::mutant!(WatchesNeverCompacted) {
+            self.watches.compact(is_memory_short, now_ms);
+        }
     }
 
     /// Drops the connection's responses at once, and its watches over the next iterations.
@@ -207,7 +212,10 @@ impl WatchDelivery {
 
     /// Returns whether the next loop iteration has work here even if no request arrives.
     pub(crate) fn has_work(&self) -> bool {
-        self.watches.backlog_bytes() > 0 || !self.unmatched.is_empty() || !self.closed.is_empty()
+        self.watches.backlog_bytes() > 0
+            || !self.unmatched.is_empty()
+            || !self.closed.is_empty()
+            || self.watches.is_compacting()
     }
 
     // ---- matching

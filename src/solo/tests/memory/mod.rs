@@ -7,6 +7,7 @@ mod model;
 
 use client::{Behaviour, Client, VALUE_BYTES, Work};
 use crowd::Crowd;
+use falconer_core::shard::MemoryMeter;
 use falconer_wire::marks;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -262,4 +263,33 @@ fn the_unread_output_of_closing_connections_closes_no_bystander() {
     crowd.run_until(30_000, |clients| are_done(&clients[60..]));
     assert_connected(&crowd.clients[60..]);
     assert!(crowd.clients.iter().any(|client| client.is_closed));
+}
+
+#[test]
+fn the_memory_of_a_leak_comes_back_although_other_watches_lie_among_it() {
+    detects("WatchesNeverCompacted", "still resident", || {
+        let steady = Behaviour {
+            requests: 400,
+            ..watcher()
+        };
+        let leaker = Behaviour {
+            depth: 400,
+            ..leaker()
+        };
+
+        // The server closes the first leaker, and the second leaves before memory is short.
+        for requests in [leaker.requests, 120_000] {
+            let mut crowd = Crowd::new(1, &[Behaviour { requests, ..leaker }, steady]);
+            crowd.run_until(10_000, are_done);
+            crowd.hang_up(0);
+            crowd.run_for(2000);
+
+            let resident_bytes = crowd.memory.used_bytes() - model::BASE_BYTES;
+            assert!(
+                resident_bytes < 4 << 20,
+                "{resident_bytes} bytes are still resident"
+            );
+            assert_connected(&crowd.clients[1..]);
+        }
+    });
 }

@@ -1,8 +1,10 @@
 //! The memory of a modelled process: a fixed base, the tree, and each shard's buffers and watches.
 //! Freed memory stays resident for a while, and no other part can use it meanwhile.
 
+use super::client::PATH_BYTES;
 use crate::SoloServer;
 use falconer_core::shard::{MemoryMeter, Shard};
+use falconer_core::watch;
 use std::collections::VecDeque;
 use std::sync::Mutex;
 
@@ -43,6 +45,7 @@ fn buffer_bytes(shard: &Shard) -> usize {
     sizes.sum()
 }
 
+/// A free slot keeps its path's memory too, which shares a page with those of its neighbours.
 fn watch_bytes(shard: &Shard) -> usize {
-    shard.watches().memory_bytes()
+    shard.watches().slot_count() * watch::watch_bytes(PATH_BYTES)
 }
