@@ -11,8 +11,7 @@ use std::collections::VecDeque;
 #[cfg(not(feature = "loom"))]
 use std::sync::Arc;
 
-/// Maximum number of held versions skipped in the search for released ones. Few versions are held
-/// for long.
+/// Maximum number of held versions skipped in one search for released ones.
 const HELD_SKIPPED_MAX: usize = 8;
 /// Maximum number of versions reclaimed per publish. A slow reader can leave many behind.
 const RECLAIMED_PER_VERSION: usize = 4;
@@ -83,6 +82,8 @@ pub(super) struct VersionTracker<V, T> {
     /// The emptied stack of a reclaimed version. With small batches, allocating one is much of the
     /// cost of a version.
     spare: Option<BlockStack<T>>,
+    /// Where the search behind the oldest held versions continues.
+    resume_at: usize,
 }
 
 impl<V, T> VersionTracker<V, T> {
@@ -91,6 +92,7 @@ impl<V, T> VersionTracker<V, T> {
             published: VecDeque::new(),
             retired: BlockStack::with_capacity(0),
             spare: None,
+            resume_at: 0,
         }
     }
 
@@ -150,16 +152,23 @@ impl<V, T> VersionTracker<V, T> {
         unreachable: &mut Vec<T>,
     ) {
         let mut at = 0;
+        let mut skipped = 0;
         let mut reclaimed = 0;
         while most > 0
             && at + 1 < self.published.len()
-            && at < HELD_SKIPPED_MAX
+            && skipped < 2 * HELD_SKIPPED_MAX
             && reclaimed < RECLAIMED_PER_VERSION
         {
             // A successful `get_mut` synchronizes with the last reader's drop, and so with all its
             // reads.
             if Arc::get_mut(&mut self.published[at].version).is_none() {
                 at += 1;
+                skipped += 1;
+
+                // Any number of versions may be held for long. Successive calls pass over them all.
+                if skipped == HELD_SKIPPED_MAX {
+                    at = at.max(self.resume_at);
+                }
                 continue;
             }
             let mut older = self.published.range_mut(..=at).rev();
@@ -184,6 +193,10 @@ impl<V, T> VersionTracker<V, T> {
                 reclaimed += 1;
             }
         }
+
+        if skipped >= HELD_SKIPPED_MAX {
+            self.resume_at = if at + 1 < self.published.len() { at } else { 0 };
+        }
     }
 }
 
@@ -207,6 +220,37 @@ mod tests {
         drop(first);
         versions.reclaim(9, |what| what.0, &mut unreachable);
         assert_eq!(unreachable, [(2, 'c'), (1, 'a'), (1, 'b')]);
+    }
+
+    #[test]
+    fn any_number_of_held_versions_keeps_only_their_own_objects() {
+        // The newest versions are held too, as by a shard that lags.
+        for (held_count, lag) in [(8, 0), (10, 3), (100, 0), (1000, 50)] {
+            let mut versions = VersionTracker::<(), u64>::new();
+            let mut held = Vec::new();
+            let mut recent = VecDeque::new();
+            let mut unreachable = Vec::new();
+
+            // Each version replaces the only object of the one before.
+            for number in 1..5000 {
+                let version = versions.publish(number, ());
+                versions.reclaim(100, |created_in| *created_in, &mut unreachable);
+                versions.retire(number);
+
+                if number <= held_count {
+                    held.push(version.clone());
+                }
+                recent.push_back(version);
+                recent.drain(..recent.len().saturating_sub(lag));
+
+                let kept = number - unreachable.len() as u64;
+                assert!(
+                    kept <= (held_count + lag as u64) * 5 / 4 + 8,
+                    "{kept} of {number}"
+                );
+            }
+            assert!(unreachable.iter().all(|number| *number > held_count));
+        }
     }
 
     #[test]
