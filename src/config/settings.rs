@@ -252,6 +252,10 @@ declare_settings! {
         /// members applies. 0: three quarters of the memory that the server does not need for its
         /// own work.
         tree_bytes_max: u64 = 0, number(0, u64::MAX >> 1);
+        /// Memory that the server divides among the tree, its clients and its own work. Set it if
+        /// other programs share the machine or the cgroup. At least 64 MiB. 0, or more than the
+        /// machine or the cgroup has: all of that.
+        memory_bytes_max: u64 = 0, number(0, u64::MAX >> 1);
     } derived {
         /// Rate limits by address, identity or path. They can be reloaded while the server runs.
         rates: Vec<RateLimit> = Vec::new();

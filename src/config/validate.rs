@@ -51,6 +51,20 @@ impl ConfigBuilder {
         self.derive()
     }
 
+    /// Rejects a size in another unit, with which the server would start but accept hardly any node.
+    fn check_memory(&self) -> Result<(), ConfigError> {
+        const MEMORY_BYTES_MIN: u64 = 64 << 20;
+
+        let bytes = self.config.limits.memory_bytes_max;
+        if (1..MEMORY_BYTES_MIN).contains(&bytes) {
+            return Err(ConfigError::Relation(format!(
+                "{} is {bytes} bytes, but a server needs at least {MEMORY_BYTES_MIN} (64 MiB)",
+                self.describe_key("limits.memory_bytes_max")
+            )));
+        }
+        Ok(())
+    }
+
     /// Checks that the settings that ZooKeeper learners depend on are in place.
     fn check_learners(&self) -> Result<(), ConfigError> {
         let Settings {
@@ -244,6 +258,7 @@ impl ConfigBuilder {
         self.derive_timeouts()?;
         self.check_replication()?;
         self.check_pinning()?;
+        self.check_memory()?;
         if !self.has_source("limits.sessions_per_address_max")
             && self.config.limits.sessions_max > 0
         {

@@ -11,6 +11,75 @@ pub fn memory_limit() -> Option<u64> {
     lowest_limit(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"))
 }
 
+/// The entries of `memory.stat` that the kernel cannot drop, in versions 1 and 2. The lists of
+/// anonymous pages include tmpfs and shared memory.
+const UNRECLAIMABLE_V1: &[&str] = &[
+    "total_active_anon",
+    "total_inactive_anon",
+    "total_unevictable",
+];
+const UNRECLAIMABLE_V2: &[&str] = &[
+    "active_anon",
+    "inactive_anon",
+    "unevictable",
+    "sock",
+    "slab_unreclaimable",
+    "kernel_stack",
+    "pagetables",
+];
+
+/// This process's cgroup and its ancestors, as far as they limit its memory.
+pub(crate) struct LimitingGroups {
+    limit_files: Vec<PathBuf>,
+}
+
+impl LimitingGroups {
+    /// Finds those whose limit is below `machine_bytes`.
+    pub(crate) fn find(machine_bytes: u64) -> LimitingGroups {
+        let read = |path| fs::read_to_string(path).unwrap_or_default();
+        LimitingGroups::below(
+            machine_bytes,
+            &read("/proc/self/cgroup"),
+            &read("/proc/self/mountinfo"),
+        )
+    }
+
+    fn below(machine_bytes: u64, groups: &str, mounts: &str) -> LimitingGroups {
+        let limit_files = mounts
+            .lines()
+            .filter_map(|mount| controller_files(groups, mount, &MEMORY))
+            .flatten()
+            .filter(|file| read_limit(file).is_some_and(|bytes| bytes < machine_bytes))
+            .collect();
+        LimitingGroups { limit_files }
+    }
+
+    /// Returns the least that the processes of any group leave of its limit.
+    pub(crate) fn available_bytes(&self) -> Option<u64> {
+        let available = |limit_file: &PathBuf| {
+            let names = if limit_file.ends_with("memory.limit_in_bytes") {
+                UNRECLAIMABLE_V1
+            } else {
+                UNRECLAIMABLE_V2
+            };
+
+            let stat = fs::read_to_string(limit_file.with_file_name("memory.stat")).ok()?;
+            let used_bytes = stat
+                .lines()
+                .filter_map(|line| line.split_once(' '))
+                .filter(|(name, _)| names.contains(name))
+                .filter_map(|(_, bytes)| bytes.parse::<u64>().ok())
+                .sum();
+            Some(read_limit(limit_file)?.saturating_sub(used_bytes))
+        };
+        self.limit_files.iter().filter_map(available).min()
+    }
+}
+
+fn read_limit(file: &Path) -> Option<u64> {
+    fs::read_to_string(file).ok()?.trim().parse().ok()
+}
+
 /// The socket buffers that count towards a cgroup's memory limit. In version 1, none do.
 pub struct SocketMemory {
     stat_file: PathBuf,
@@ -144,7 +213,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let files = [
             ("one/memory.limit_in_bytes", "900"),
+            (
+                "one/memory.stat",
+                "active_anon 5\ntotal_active_anon 700\ntotal_inactive_anon 50",
+            ),
             ("one/pod/memory.limit_in_bytes", "500"),
+            (
+                "one/pod/memory.stat",
+                "total_inactive_anon 100\ntotal_inactive_file 400",
+            ),
             (
                 "one/pod/server/memory.limit_in_bytes",
                 "9223372036854771712",
@@ -152,7 +229,10 @@ mod tests {
             ("two/cpuset.cpus.effective", "0-7"),
             ("two/pod/cpuset.cpus.effective", "2-3"),
             ("two/pod/memory.max", "700"),
-            ("two/pod/memory.stat", "anon 500\nsock 90"),
+            (
+                "two/pod/memory.stat",
+                "anon 500\nsock 90\nshmem 60\nactive_anon 560\nactive_file 50",
+            ),
             ("two/pod/server/memory.max", "max"),
             ("two/pod/server/memory.stat", "anon 400\nsock 80\nshmem 0"),
             ("two/pod/throttled/memory.high", "300"),
@@ -182,5 +262,15 @@ mod tests {
 
         let sockets = SocketMemory::nearest("0::/pod/server\n", &two).unwrap();
         assert_eq!(sockets.bytes(), 80);
+
+        // The fullest group counts, although another has a lower limit.
+        let available =
+            |groups, mounts: &str| LimitingGroups::below(1000, groups, mounts).available_bytes();
+        assert_eq!(
+            available("4:cpu,memory:/pod/server\n", &one("/")),
+            Some(150)
+        );
+        assert_eq!(available("0::/pod/server\n", &two), Some(50));
+        assert_eq!(available("0::/\n", &two), None);
     }
 }

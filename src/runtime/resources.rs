@@ -16,10 +16,10 @@ use crate::probe::RING_LOCKED_BYTES;
 use falconer_config::placement::ThreadPlacement;
 use falconer_core::feed::{ChangeFileLimits, FeedConfig};
 use falconer_core::sequencer::SequencerQueueLimits;
-use falconer_core::shard::{SESSION_BYTES, SOCKET_BYTES, SharedBudgets};
+use falconer_core::shard::{HostReserves, SESSION_BYTES, SOCKET_BYTES, SharedBudgets};
 use falconer_wire::limits::{
     BLOCK_BYTES, FORWARDED_BYTES_MAX, PEER_FRAME_BYTES_MAX, PEER_HANDSHAKES_MAX,
-    PROPOSED_BYTES_MAX, SEGMENT_BYTES,
+    PROPOSED_BYTES_MAX, QUEUED_BYTES_MAX, SEGMENT_BYTES, UNPARSED_BYTES_MAX, WATCH_BYTES_MAX,
 };
 use std::fmt;
 use std::sync::Arc;
@@ -129,7 +129,8 @@ pub enum ResourceError {
 #[derive(Clone, Debug)]
 pub struct ResourcePlan {
     pub system: SystemLimits,
-    /// The memory to divide: the system's limit, or less if address space is short.
+    /// The memory to divide: the system's limit, or less if address space is short or a setting
+    /// says so.
     pub memory_bytes: u64,
     /// The part of it that the server needs for its own work.
     pub own_bytes: u64,
@@ -140,6 +141,7 @@ pub struct ResourcePlan {
     pub sessions: u64,
     pub(crate) sessions_per_address: u64,
     client_bytes: u64,
+    host_reserves: HostReserves,
     frame_bytes_max: usize,
     /// The change feed's buffer, which is part of `own_bytes`.
     pub(crate) feed_bytes: u64,
@@ -174,6 +176,7 @@ impl ResourcePlan {
 
         let memory_bytes = system
             .memory_bytes
+            .min(configured_memory_bytes(config))
             .min(memory_within(system.mappable_bytes, cores)?);
         let proposed_bytes = (memory_bytes / 32).clamp(MIB, PROPOSED_BYTES_MAX as u64);
         let waiting_bytes = (memory_bytes / 128).clamp(MIB, FORWARDED_BYTES_MAX as u64);
@@ -268,6 +271,7 @@ impl ResourcePlan {
             sessions,
             sessions_per_address: limits.sessions_per_address_max.min(address_share),
             client_bytes: configured_client_bytes.min(rest_bytes),
+            host_reserves: host_reserves(config, rest_bytes),
             frame_bytes_max: config.client.frame_bytes_max,
             feed_bytes,
             is_feed_enabled: config.feed.enabled,
@@ -305,6 +309,7 @@ impl ResourcePlan {
             self.memory_bytes,
             process_bytes,
             self.frame_bytes_max,
+            self.host_reserves,
             Arc::new(memory::ProcessMeter),
         )
     }
@@ -325,6 +330,49 @@ impl ResourcePlan {
     /// the number of threads.
     pub fn is_overcommitted(&self) -> bool {
         self.own_bytes.saturating_add(self.tree_bytes) > self.memory_bytes
+    }
+}
+
+pub(crate) fn configured_memory_bytes(config: &Settings) -> u64 {
+    match config.limits.memory_bytes_max {
+        0 => u64::MAX,
+        bytes => bytes,
+    }
+}
+
+/// Divides the quarter of `rest_bytes` that the tree never takes: an eighth of it each for partial
+/// requests, connections and sessions, two for responses and three for watches.
+fn host_reserves(config: &Settings, rest_bytes: u64) -> HostReserves {
+    let eighth = rest_bytes / 4 / 8;
+    let frames_bytes = 2 * (config.client.frame_bytes_max as u64 + 1);
+
+    // A limit that an operator has set above the largest share is deliberate.
+    let limits = &config.limits;
+    let defaults = LimitsSection::default();
+    let reserve = |share: u64, share_max: usize, of: fn(&LimitsSection) -> u64| {
+        if of(limits) != of(&defaults) && of(limits) > share_max as u64 {
+            of(limits)
+        } else {
+            share.min(share_max as u64)
+        }
+    };
+    let requests = reserve(eighth.max(frames_bytes), UNPARSED_BYTES_MAX, |limits| {
+        limits.unparsed_bytes_max
+    });
+    let responses = reserve((2 * eighth).max(frames_bytes), QUEUED_BYTES_MAX, |limits| {
+        limits.queued_bytes_max
+    });
+
+    let connections = (eighth / CONNECTION_BYTES).max(config.client.connections_max.into());
+    let sessions = if limits.sessions_max > defaults.sessions_max {
+        limits.sessions_max
+    } else {
+        0
+    };
+    HostReserves {
+        buffer_bytes: requests + responses,
+        watch_bytes: reserve(3 * eighth, WATCH_BYTES_MAX, |limits| limits.watch_bytes_max),
+        socket_bytes: (connections * SOCKET_BYTES).max(sessions * SESSION_BYTES),
     }
 }
 

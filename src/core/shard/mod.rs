@@ -33,6 +33,8 @@ pub use inspect::{NodeWatcher, WatchPage, WatchSample};
 #[doc(hidden)]
 pub use limits::budgets::SharedBudgets;
 #[doc(hidden)]
+pub use limits::memory_levels::HostReserves;
+#[doc(hidden)]
 pub use limits::memory_meter::MemoryMeter;
 #[doc(hidden)]
 pub use limits::memory_pool::{SESSION_BYTES, SOCKET_BYTES};

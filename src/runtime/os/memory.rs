@@ -4,6 +4,7 @@
 use super::{cgroup, sys};
 use falconer_core::shard::MemoryMeter;
 use falconer_core::tree::{self, PrefaultTask};
+use falconer_host::memory::AvailableMemory;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{LazyLock, mpsc};
@@ -12,6 +13,8 @@ use std::{fs, io, thread};
 
 /// Shorter than the one second after which mimalloc purges on whichever thread next calls it.
 const RELEASE_EVERY: Duration = Duration::from_millis(750);
+/// The shards see their own growth at once, but that of other programs only in these measurements.
+const MEASUREMENTS_PER_RELEASE: u32 = 3;
 
 /// With up to this much memory, what a busy server frees within a second could exhaust it.
 const EAGER_RELEASE_BYTES_MAX: u64 = 1 << 30;
@@ -29,16 +32,23 @@ static SOCKETS: LazyLock<Option<cgroup::SocketMemory>> =
     LazyLock::new(|| CGROUP_BYTES.and_then(|_| cgroup::SocketMemory::find()));
 static SOCKET_BUFFER_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// Starts the thread that returns free memory to the system. Without it a core would do that work
-/// and delay its clients, and an idle server would never release memory.
-pub(crate) fn release_regularly() -> io::Result<()> {
-    if total_bytes() <= EAGER_RELEASE_BYTES_MAX {
+/// See [`MemoryMeter::ceiling_bytes`].
+static CEILING_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
+
+/// Starts the thread that measures the host and returns free memory to it. Without it a core would
+/// do that work and delay its clients, and an idle server would never release memory.
+pub(crate) fn release_regularly(memory_bytes_max: u64) -> io::Result<()> {
+    if total_bytes().min(memory_bytes_max) <= EAGER_RELEASE_BYTES_MAX {
         sys::release_memory_eagerly();
     }
-    let release = || {
+
+    let available = AvailableMemory::find();
+    let release = move || {
         loop {
-            measure_socket_buffers();
-            thread::sleep(RELEASE_EVERY);
+            for _ in 0..MEASUREMENTS_PER_RELEASE {
+                measure_ceiling(&available);
+                thread::sleep(RELEASE_EVERY / MEASUREMENTS_PER_RELEASE);
+            }
             sys::release_free_memory();
         }
     };
@@ -124,6 +134,10 @@ impl MemoryMeter for ProcessMeter {
     fn used_bytes(&self) -> u64 {
         charged_bytes()
     }
+
+    fn ceiling_bytes(&self) -> u64 {
+        CEILING_BYTES.load(Relaxed)
+    }
 }
 
 /// Returns the memory for which the kernel would kill the process: anonymous memory, and the socket
@@ -138,6 +152,20 @@ fn charged_bytes() -> u64 {
         return estimate;
     }
     anonymous + measure_socket_buffers()
+}
+
+fn measure_ceiling(available: &AvailableMemory) {
+    // Measured on both sides, so that what this process allocates or frees meanwhile does not count
+    // as another program's.
+    let before_bytes = anonymous_bytes();
+    let available_bytes = available.bytes();
+    let own_bytes = before_bytes.max(anonymous_bytes());
+    let socket_bytes = measure_socket_buffers();
+
+    // Without a free descriptor the files cannot be read. The last measurement then stays.
+    if let Some(available_bytes) = available_bytes.filter(|_| own_bytes > 0) {
+        CEILING_BYTES.store(own_bytes + socket_bytes + available_bytes, Relaxed);
+    }
 }
 
 fn measure_socket_buffers() -> u64 {

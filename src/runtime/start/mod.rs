@@ -37,7 +37,7 @@ use crate::peer::links::{
 };
 use crate::preload::{PreparedData, SnapshotPreload};
 use crate::probe;
-use crate::resources::{ResourcePlan, SystemLimits};
+use crate::resources::{self, ResourcePlan, SystemLimits};
 use crate::ring::IoBackend;
 use crate::zk_learners;
 use falconer_config::placement::ThreadPlacement;
@@ -97,7 +97,7 @@ pub fn serve(mut config: Settings, options: ServeOptions<'_>) -> Result<(), Star
     let placements = ThreadPlacement::plan(&config.machine(), &config);
     placements.check(false).map_err(StartError::Thread)?;
     place_main_thread(&placements);
-    memory::release_regularly()?;
+    memory::release_regularly(resources::configured_memory_bytes(&config))?;
     memory::start_prefaulting()?;
     if placements.shards > SHARDS_MAX {
         return Err(StartError::Shards(placements.shards));

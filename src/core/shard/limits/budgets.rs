@@ -7,6 +7,7 @@
 
 use super::bounds::ShardLimits;
 use super::memory_gate::MemoryGate;
+use super::memory_levels::HostReserves;
 use super::memory_meter::MemoryMeter;
 use super::memory_pool::{Grant, MemoryPool, MemoryReading, ShardMemory};
 use super::memory_waiters::MemoryWaiters;
@@ -36,11 +37,16 @@ impl SharedBudgets {
         memory_bytes: u64,
         process_bytes: u64,
         frame_bytes_max: usize,
+        host_reserves: HostReserves,
         meter: Arc<dyn MemoryMeter>,
     ) -> SharedBudgets {
         SharedBudgets {
             memory: MemoryGate::new(process_bytes, meter),
-            pool: Mutex::new(MemoryPool::new(memory_bytes, frame_bytes_max as u64)),
+            pool: Mutex::new(MemoryPool::new(
+                memory_bytes,
+                frame_bytes_max as u64,
+                host_reserves,
+            )),
             ..SharedBudgets::default()
         }
     }
@@ -188,6 +194,7 @@ impl ShardBudgets {
         let reading = MemoryReading {
             now_ms,
             resident_bytes: gate.meter().used_bytes(),
+            ceiling_bytes: gate.meter().ceiling_bytes(),
             // The number of a large write's copies is unknown, and the gate has checked that they fit.
             transient_bytes: if gate.is_in_use(now_ms) {
                 u64::MAX

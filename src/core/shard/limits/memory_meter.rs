@@ -4,6 +4,10 @@
 pub trait MemoryMeter: Send + Sync {
     /// Returns the memory for which the kernel would kill the process.
     fn used_bytes(&self) -> u64;
+
+    /// Returns the value of `used_bytes` at which the host would have no memory left, given what
+    /// other programs use. It must not block.
+    fn ceiling_bytes(&self) -> u64;
 }
 
 /// The meter of a server that never runs short.
@@ -12,5 +16,9 @@ pub(super) struct EndlessMemory;
 impl MemoryMeter for EndlessMemory {
     fn used_bytes(&self) -> u64 {
         0
+    }
+
+    fn ceiling_bytes(&self) -> u64 {
+        u64::MAX
     }
 }

@@ -1,5 +1,5 @@
 //! The one pool of memory that watches, requests, responses and sessions draw on: whatever the
-//! process has not used.
+//! process has not used, and the host has available. `memory_levels` computes these levels for each:
 //!
 //! ```text
 //! memory in use   0 ────────── 13/16 ────────── 7/8 ────────── 61/64 ── all
@@ -16,6 +16,7 @@
 //! two levels, and the largest connections are closed if none is left there.
 
 use super::freed_memory::FreedMemory;
+use super::memory_levels::{HostReserves, MemoryLevels, MemoryUse};
 use falconer_wire::limits::QUEUED_BYTES_MAX;
 use falconer_wire::mutant;
 use std::collections::BTreeMap;
@@ -67,6 +68,8 @@ pub(crate) struct ShardMemory {
 pub(crate) struct MemoryReading {
     pub now_ms: u64,
     pub resident_bytes: u64,
+    /// See [`MemoryMeter::ceiling_bytes`](super::memory_meter::MemoryMeter::ceiling_bytes).
+    pub ceiling_bytes: u64,
     /// Memory that becomes free without closing a connection: old versions of the tree, and the
     /// copies of large writes.
     pub transient_bytes: u64,
@@ -78,6 +81,7 @@ pub(crate) enum Ranking {
     #[default]
     BuffersAndWatches,
     Buffers,
+    Watches,
 }
 
 /// The order in which connections are closed, highest first. Among those of about the same size, the
@@ -182,7 +186,11 @@ pub(crate) struct MemoryPool {
     memory_bytes: u64,
     /// Space for a request or response of the maximum size while the next one arrives.
     frames_bytes: u64,
+    host_reserves: HostReserves,
     shards: BTreeMap<u16, ShardEntry>,
+    /// The levels as of the last report.
+    process: MemoryLevels,
+    host: MemoryLevels,
     stall: Option<Stall>,
     /// When a stall last caused an eviction, and how much that was to free.
     last_stall: Option<(u64, u64)>,
@@ -200,16 +208,23 @@ pub(crate) struct MemoryPool {
 impl Default for MemoryPool {
     /// Returns a pool that never runs short.
     fn default() -> MemoryPool {
-        MemoryPool::new(u64::MAX, 0)
+        MemoryPool::new(u64::MAX, 0, HostReserves::default())
     }
 }
 
 impl MemoryPool {
-    pub(crate) fn new(memory_bytes: u64, frame_bytes_max: u64) -> MemoryPool {
+    pub(crate) fn new(
+        memory_bytes: u64,
+        frame_bytes_max: u64,
+        host_reserves: HostReserves,
+    ) -> MemoryPool {
         MemoryPool {
             memory_bytes,
             frames_bytes: 2 * (frame_bytes_max + 1),
+            host_reserves,
             shards: BTreeMap::new(),
+            process: MemoryLevels::default(),
+            host: MemoryLevels::default(),
             stall: None,
             last_stall: None,
             owed_bytes: 0,
@@ -243,76 +258,97 @@ impl MemoryPool {
         entry.reported_ms = now_ms;
         entry.is_outdated = false;
 
-        let used = reading.resident_bytes + self.total(|shard| shard.connections) * SOCKET_BYTES;
-        let committed = used + self.total(|shard| shard.promised_bytes);
-        self.update_freed(used, now_ms);
+        let usage = self.usage(reading);
+        // The ceiling is one of resident memory, which the sockets are not part of.
+        let ceiling_bytes = reading.ceiling_bytes.saturating_add(usage.socket_bytes);
+        self.process = MemoryLevels::of_process(usage, self.memory_bytes, self.frames_bytes);
+        self.host = MemoryLevels::of_host(usage, ceiling_bytes, self.host_reserves);
 
-        let buffers = self.total(|shard| shard.buffer_bytes);
-        let buffer_reserve = self.reserve_bytes() + self.frames_bytes;
-        let free_below = |level: u64, used: u64| {
-            let unused_reserve = buffer_reserve.saturating_sub(buffers);
-            level.saturating_sub(used).max(unused_reserve)
-        };
+        self.update_freed(usage, now_ms);
+        self.update_eviction(own, usage.used_bytes, now_ms);
+        self.grant(own, now_ms)
+    }
 
-        let transient = reading.transient_bytes.min(self.memory_bytes / 64 * 5);
-        let pause_level = self.memory_bytes / 16 * 13 + transient;
-        let close_level = self.memory_bytes / 8 * 7 + transient;
-        let free = free_below(pause_level, committed);
-        // An overdue request that crossed the close level could be selected as the largest.
-        let overdue_free = (close_level - self.margin_bytes())
-            .saturating_sub(committed)
-            .max((buffer_reserve + self.margin_bytes()).saturating_sub(buffers));
+    fn usage(&self, reading: MemoryReading) -> MemoryUse {
+        let socket_bytes = self.total(|shard| shard.connections) * SOCKET_BYTES;
+        MemoryUse {
+            used_bytes: reading.resident_bytes + socket_bytes,
+            transient_bytes: reading.transient_bytes,
+            buffer_bytes: self.total(|shard| shard.buffer_bytes),
+            promised_bytes: self.total(|shard| shard.promised_bytes),
+            watch_bytes: self.total(|shard| shard.watch_bytes),
+            socket_bytes,
+        }
+    }
 
-        if free == 0 {
-            let excess = (committed - pause_level).min(buffers - buffer_reserve);
-            let is_urgent = own.has_overdue_request && overdue_free == 0;
-            self.evict_if_stalled(excess, is_urgent, now_ms);
-        } else {
-            self.stall = None;
+    fn update_freed(&mut self, usage: MemoryUse, now_ms: u64) {
+        let is_freeing = self.total(|own| own.is_freeing_watches.into()) > 0;
+        let step_bytes = self.margin_bytes() / 4;
+        self.freed.update(
+            usage.held_bytes(),
+            usage.used_bytes,
+            is_freeing,
+            step_bytes,
+            now_ms,
+        );
+    }
+
+    fn update_eviction(&mut self, own: ShardMemory, used_bytes: u64, now_ms: u64) {
+        match self.levels().find(|levels| levels.free_bytes() == 0) {
+            Some(levels) => {
+                let is_urgent =
+                    own.has_overdue_request && self.least(MemoryLevels::overdue_free_bytes) == 0;
+                self.evict_if_stalled(levels, is_urgent, now_ms);
+            }
+            None => self.stall = None,
         }
 
-        // Memory that is on its way back closes no connection, as long as the process is safe.
-        let safe_level = self.memory_bytes / 16 * 15;
-        let raised_level = (close_level + self.freed.bytes(now_ms)).min(safe_level);
-        self.evict_above(close_level.max(raised_level), used, now_ms);
+        for levels in self.levels() {
+            self.evict_above(levels, used_bytes, now_ms);
+        }
 
-        let is_short = committed >= pause_level;
-        self.owed_bytes = if is_short {
-            self.owed_bytes.min(self.reclaimable_bytes())
-        } else {
-            0
-        };
+        let short = self.levels().filter(MemoryLevels::is_short);
+        let reclaimable_bytes = short.map(|levels| levels.reclaimable_bytes).max();
+        self.owed_bytes = self.owed_bytes.min(reclaimable_bytes.unwrap_or(0));
+    }
 
-        let ample_level = self.memory_bytes / 4 * 3;
-        let report_ms = if committed < ample_level || self.reclaimable_bytes() == 0 {
+    fn grant(&self, own: ShardMemory, now_ms: u64) -> Grant {
+        let is_calm = |levels: MemoryLevels| levels.is_ample() || levels.reclaimable_bytes == 0;
+        let report_ms = if self.levels().all(is_calm) {
             REPORT_MS
         } else {
             URGENT_REPORT_MS
         };
+
+        let free = self.least(MemoryLevels::free_bytes);
         let pause_at = |free: u64| match free {
             0 => 0,
             _ => own.buffer_bytes + free.div_ceil(GRANT_DIVISOR),
         };
+        let short = self.levels().filter(MemoryLevels::is_short);
         Grant {
             pause_at_bytes: pause_at(free),
-            overdue_pause_at_bytes: pause_at(overdue_free),
+            overdue_pause_at_bytes: pause_at(self.least(MemoryLevels::overdue_free_bytes)),
             frame_cutoff_ms: self.frame_cutoff_ms(now_ms),
-            exhausted_at_bytes: own.buffer_bytes + free_below(self.exhausted_level(), used),
-            reserve_bytes: is_short.then(|| self.reserve_bytes()),
-            is_exhausted: used >= self.exhausted_level(),
-            may_receive_ahead: free_below(ample_level, committed) > 0,
+            exhausted_at_bytes: own.buffer_bytes + self.least(MemoryLevels::last_free_bytes),
+            reserve_bytes: short.map(|levels| levels.socket_reserve).min(),
+            is_exhausted: self.levels().any(|levels| levels.is_exhausted()),
+            may_receive_ahead: self.levels().all(|levels| levels.may_receive_ahead()),
             eviction: (self.owed_bytes > 0).then_some(self.ranking),
             step_bytes: free.div_ceil(GRANT_DIVISOR),
             until_ms: now_ms + report_ms,
         }
     }
 
-    fn update_freed(&mut self, used: u64, now_ms: u64) {
-        let held = self.total(|own| own.buffer_bytes - own.promised_bytes + own.watch_bytes);
-        let is_freeing = self.total(|own| own.is_freeing_watches.into()) > 0;
-        let step_bytes = self.margin_bytes() / 4;
-        self.freed
-            .update(held, used, is_freeing, step_bytes, now_ms);
+    /// Returns both sets of levels, the lower one first.
+    fn levels(&self) -> impl Iterator<Item = MemoryLevels> + use<> {
+        let mut both = [self.process, self.host];
+        both.sort_by_key(MemoryLevels::pause_level);
+        both.into_iter()
+    }
+
+    fn least(&self, of: fn(&MemoryLevels) -> u64) -> u64 {
+        of(&self.process).min(of(&self.host))
     }
 
     fn frame_cutoff_ms(&self, now_ms: u64) -> u64 {
@@ -382,7 +418,7 @@ impl MemoryPool {
         }
     }
 
-    fn evict_if_stalled(&mut self, excess_bytes: u64, is_urgent: bool, now_ms: u64) {
+    fn evict_if_stalled(&mut self, levels: MemoryLevels, is_urgent: bool, now_ms: u64) {
         let buffer_bytes = self.total(|shard| shard.buffer_bytes);
         let promised_bytes = self.total(|shard| shard.promised_bytes);
         let starting_now = |ranking| Stall {
@@ -392,9 +428,7 @@ impl MemoryPool {
             read_bytes: 0,
             ranking,
         };
-        let stall = *self
-            .stall
-            .get_or_insert(starting_now(Ranking::BuffersAndWatches));
+        let stall = *self.stall.get_or_insert(starting_now(levels.ranking));
 
         let extensions = stall.read_bytes / self.margin_bytes();
         let timeout_ms = if is_urgent {
@@ -417,7 +451,7 @@ impl MemoryPool {
                 .last_stall
                 .filter(|(at_ms, _)| stall.since_ms < at_ms + STALL_MS)
                 .map(|(_, bytes)| (4 * (bytes + self.margin_bytes())).min(buffer_bytes / 2));
-            let bytes = escalated_bytes.unwrap_or(excess_bytes);
+            let bytes = escalated_bytes.unwrap_or(levels.excess_bytes());
             self.last_stall = Some((now_ms, bytes));
             self.begin_eviction(bytes, stall.ranking);
 
@@ -433,7 +467,7 @@ impl MemoryPool {
 
     /// The watches of many connections share pages, so memory that an eviction has freed can stay
     /// resident. It is reused first. Only further growth therefore shows that more must be freed.
-    fn evict_above(&mut self, close_level: u64, used: u64, now_ms: u64) {
+    fn evict_above(&mut self, levels: MemoryLevels, used: u64, now_ms: u64) {
         self.lowest_used_bytes = self.lowest_used_bytes.min(used);
 
         // The connections that were just closed may have freed enough.
@@ -443,11 +477,12 @@ impl MemoryPool {
             return;
         }
 
-        let level = close_level.max(self.lowest_used_bytes + self.margin_bytes() / 4);
-        let is_exhausted = used > self.exhausted_level() && now_ms >= self.evicted_ms + RELEASE_MS;
+        let close_level = levels.close_level(self.freed.bytes(now_ms));
+        let level = close_level.max(self.lowest_used_bytes + levels.margin_bytes() / 4);
+        let is_exhausted = levels.is_exhausted() && now_ms >= self.evicted_ms + RELEASE_MS;
 
-        if (used > level || is_exhausted) && self.reclaimable_bytes() > 0 {
-            self.begin_eviction(used.saturating_sub(level), Ranking::BuffersAndWatches);
+        if (used > level || is_exhausted) && levels.reclaimable_bytes > 0 {
+            self.begin_eviction(used.saturating_sub(level), levels.ranking);
             self.lowest_used_bytes = used;
             self.evicted_ms = now_ms;
         }
@@ -464,16 +499,9 @@ impl MemoryPool {
         self.optional_bytes = 0;
     }
 
-    /// Returns the memory of clients that the tree can count on.
+    /// Returns the memory of clients that the tree can count on. Other programs have no part in it.
     pub(crate) fn bytes_for_tree(&self, now_ms: u64) -> u64 {
-        self.reclaimable_bytes() + self.freed.bytes(now_ms)
-    }
-
-    /// Returns what clients hold beyond their reserve.
-    fn reclaimable_bytes(&self) -> u64 {
-        let buffers = self.total(|shard| shard.buffer_bytes);
-        let watches = self.total(|shard| shard.watch_bytes);
-        (watches + buffers.saturating_sub(self.frames_bytes)).saturating_sub(self.reserve_bytes())
+        self.process.reclaimable_bytes + self.freed.bytes(now_ms)
     }
 
     /// Panics unless the pool knows `reported` as the shard's usage, and can collect what it is owed.
@@ -490,17 +518,9 @@ impl MemoryPool {
         self.shards.values().map(|entry| of(&entry.memory)).sum()
     }
 
-    fn exhausted_level(&self) -> u64 {
-        self.memory_bytes / 64 * 61
-    }
-
-    fn reserve_bytes(&self) -> u64 {
-        self.memory_bytes / 32
-    }
-
-    /// Returns what an eviction frees beyond the excess, so that the next is not due at once.
     fn margin_bytes(&self) -> u64 {
-        self.memory_bytes / 64
+        let lower = self.levels().next().expect("there are two sets of levels");
+        lower.margin_bytes()
     }
 }
 
@@ -512,7 +532,12 @@ mod tests {
 
     /// Pauses at 416 MiB, and closes at 448 MiB.
     fn pool() -> MemoryPool {
-        MemoryPool::new(512 * MIB, MIB - 1)
+        let reserves = HostReserves {
+            buffer_bytes: 36 * MIB,
+            watch_bytes: 36 * MIB,
+            socket_bytes: 24 * MIB,
+        };
+        MemoryPool::new(512 * MIB, MIB - 1, reserves)
     }
 
     fn holding(buffer_mib: u64, watch_mib: u64) -> ShardMemory {
@@ -528,6 +553,7 @@ mod tests {
         MemoryReading {
             now_ms,
             resident_bytes: mib * MIB,
+            ceiling_bytes: 512 * MIB,
             transient_bytes: 0,
         }
     }
@@ -745,6 +771,33 @@ mod tests {
         let mut eviction = |mib| pool.report(0, holding(0, 100), resident(mib, 2)).eviction;
         assert_eq!(eviction(479), None);
         assert!(eviction(481).is_some());
+    }
+
+    /// Returns the grant in a process of 300 MiB, on a host that has `available_mib` left.
+    fn beside_a_neighbour(own: ShardMemory, available_mib: u64) -> Grant {
+        let reading = MemoryReading {
+            ceiling_bytes: (300 + available_mib) * MIB,
+            ..resident(300, 0)
+        };
+        pool().report(0, own, reading)
+    }
+
+    #[test]
+    fn a_large_tree_does_not_keep_clients_from_what_the_host_has() {
+        let grant = beside_a_neighbour(holding(70, 0), 30);
+        assert!(grant.pause_at_bytes > 70 * MIB && grant.eviction.is_none());
+        assert_eq!(beside_a_neighbour(holding(85, 0), 15).pause_at_bytes, 0);
+    }
+
+    #[test]
+    fn on_a_full_host_only_the_kind_of_use_beyond_its_reserve_pays() {
+        let grant = beside_a_neighbour(holding(35, 35), 0);
+        assert!(grant.pause_at_bytes > 35 * MIB && grant.eviction.is_none());
+        assert_eq!(grant.reserve_bytes, Some(24 * MIB));
+
+        let eviction = |own| beside_a_neighbour(own, 0).eviction;
+        assert_eq!(eviction(holding(35, 40)), Some(Ranking::Watches));
+        assert_eq!(eviction(holding(40, 35)), Some(Ranking::Buffers));
     }
 
     #[test]

@@ -91,6 +91,7 @@ impl Shard {
     fn close_largest(&mut self, ranking: Ranking) {
         let size = |conn: &ClientConn| match ranking {
             Ranking::Buffers => conn.buffer_bytes(),
+            Ranking::Watches => self.watches().memory_of(conn.id),
             Ranking::BuffersAndWatches => conn.buffer_bytes() + self.watches().memory_of(conn.id),
         };
         let rank = |conn: &ClientConn| {

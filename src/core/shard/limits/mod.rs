@@ -16,6 +16,7 @@ pub(super) mod client_limit;
 mod freed_memory;
 pub(super) mod large_requests;
 pub(super) mod memory_gate;
+pub(super) mod memory_levels;
 pub(super) mod memory_limits;
 pub(super) mod memory_meter;
 pub(super) mod memory_pool;

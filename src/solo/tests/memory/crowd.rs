@@ -2,7 +2,7 @@
 //! must hold for any crowd.
 
 use super::client::{self, Behaviour, Client, NODE, VALUE_BYTES, Work};
-use super::model::{MEMORY_BYTES, ModelMemory};
+use super::model::{HOST_RESERVES, MEMORY_BYTES, ModelMemory};
 use crate::{SoloClient, SoloConfig, SoloServer};
 use falconer_core::sequencer::SequencerConfig;
 use falconer_core::shard::{
@@ -46,6 +46,7 @@ impl Crowd {
             MEMORY_BYTES,
             MEMORY_BYTES / 16 * 15,
             config.bounds.frame_bytes_max,
+            HOST_RESERVES,
             memory.clone(),
         ));
         let config = SoloConfig {
@@ -200,10 +201,11 @@ impl Crowd {
         self.memory.record(&self.server);
         let open = || self.clients.iter().filter(|client| !client.is_closed);
         let used_bytes = self.memory.used_bytes() + open().count() as u64 * SOCKET_BYTES;
-        assert!(used_bytes <= MEMORY_BYTES, "out of memory: {used_bytes}");
+        let ceiling_bytes = self.memory.ceiling_bytes();
+        assert!(used_bytes <= ceiling_bytes, "out of memory: {used_bytes}");
 
         let arriving_bytes: usize = open().map(Client::unsent_bytes).sum();
-        if used_bytes + arriving_bytes as u64 >= MEMORY_BYTES / 5 * 4 {
+        if used_bytes + arriving_bytes as u64 >= ceiling_bytes / 5 * 4 {
             self.short_ms = Some(self.server.now.ms);
         }
     }

@@ -293,3 +293,38 @@ fn the_memory_of_a_leak_comes_back_although_other_watches_lie_among_it() {
         }
     });
 }
+
+#[test]
+fn leaks_stay_within_what_a_neighbour_leaves() {
+    for leak in [
+        vec![leaker()],
+        vec![silent(Work::Read); 100],
+        vec![silent(WRITE); 100],
+    ] {
+        let bystanders = [vec![watcher(); 8], vec![bystander(Work::Read); 2]].concat();
+        let mut crowd = Crowd::new(2, &[bystanders, leak].concat());
+        crowd.memory.set_neighbour(model::MEMORY_BYTES / 2);
+
+        crowd.run_until(60_000, |clients| are_done(&clients[..10]));
+        assert_connected(&crowd.clients[..10]);
+        assert!(crowd.clients.iter().any(|client| client.is_closed));
+    }
+}
+
+#[test]
+fn a_growing_neighbour_takes_memory_from_the_largest_client_only() {
+    let watchers = [100_000, 6000, 6000].map(|requests| Behaviour {
+        requests,
+        ..leaker()
+    });
+    let mut crowd = Crowd::new(2, &watchers);
+    crowd.run_until(10_000, are_done);
+
+    // In the end it leaves less than the reserves.
+    for mib in 0..=53 {
+        crowd.memory.set_neighbour(mib << 20);
+        crowd.run_for(100);
+    }
+    assert!(crowd.clients[0].is_closed);
+    assert_connected(&crowd.clients[1..]);
+}

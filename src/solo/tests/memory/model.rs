@@ -3,22 +3,34 @@
 
 use super::client::PATH_BYTES;
 use crate::SoloServer;
-use falconer_core::shard::{MemoryMeter, Shard};
+use falconer_core::shard::{HostReserves, MemoryMeter, Shard};
 use falconer_core::watch;
 use std::collections::VecDeque;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 pub(super) const MEMORY_BYTES: u64 = 64 << 20;
 pub(super) const BASE_BYTES: u64 = 6 << 20;
+pub(super) const HOST_RESERVES: HostReserves = HostReserves {
+    buffer_bytes: 5 << 20,
+    watch_bytes: 5 << 20,
+    socket_bytes: 3 << 20,
+};
 const RELEASE_MS: u64 = 100;
 
 #[derive(Default)]
 pub(super) struct ModelMemory {
     /// The size of each part at each recent step.
     recent: Mutex<VecDeque<(u64, Vec<usize>)>>,
+    /// What another program takes of the same memory.
+    neighbour_bytes: AtomicU64,
 }
 
 impl ModelMemory {
+    pub(super) fn set_neighbour(&self, bytes: u64) {
+        self.neighbour_bytes.store(bytes, Relaxed);
+    }
+
     pub(super) fn record(&self, server: &SoloServer) {
         let mut parts = vec![server.pipeline.tree().memory_bytes()];
         for shard in &server.shards {
@@ -37,6 +49,10 @@ impl MemoryMeter for ModelMemory {
         let part_count = recent.front().map_or(0, |(_, parts)| parts.len());
         let resident = |part: usize| recent.iter().map(|(_, parts)| parts[part]).max();
         BASE_BYTES + (0..part_count).filter_map(resident).sum::<usize>() as u64
+    }
+
+    fn ceiling_bytes(&self) -> u64 {
+        MEMORY_BYTES - self.neighbour_bytes.load(Relaxed)
     }
 }
 
