@@ -122,12 +122,12 @@ groups:
           summary: "{{ $labels.instance }} uses more than 90% of its memory for the tree"
           description: "At the limit, the whole ensemble rejects writes that grow the tree. Delete nodes, or add memory."
       - alert: FalconerMemoryLow
-        expr: falconer_memory_bytes / falconer_memory_limit_bytes > 0.95
-        for: 5m
+        expr: falconer_client_memory_percent{job="falconer"} >= 80 or min_over_time(falconer_memory_bytes{job="falconer"}[4m]) / falconer_memory_limit_bytes{job="falconer"} > 0.95
+        for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} uses more than 95% of its memory"
-          description: "Check whether the settings in [limits] add up to more than is available, which the server logs at startup."
+          summary: "{{ $labels.instance }} is running out of memory"
+          description: "The server will soon delay large requests and close the largest connections. `falconer status` names the largest consumer."
       - alert: FalconerOutOfResources
         expr: falconer_disk_reserve_in_use > 0 or rate(falconer_io_shortages[2m]) > 0
         for: 5m

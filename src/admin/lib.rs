@@ -51,6 +51,6 @@ pub use stats::{
     ReplicationStats, ResourceStats, ServerMode, ServerStats, SessionStats, StatsListings, VERSION,
 };
 #[doc(hidden)]
-pub use stats::{ProblemCounts, Symptoms};
+pub use stats::{MemoryPressure, ProblemCounts, Symptoms};
 
 pub use falconer_config::reported::{EnsembleSettings, ReportedSettings};

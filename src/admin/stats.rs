@@ -158,6 +158,7 @@ pub struct ServerStats {
 #[serde(default)]
 pub struct Symptoms {
     pub recent_refusals: Refusals,
+    pub memory_pressure: MemoryPressure,
     /// The age of the oldest log write in flight.
     pub log_wait_ms: u64,
     /// The time since the slowest event loop last ran.
@@ -168,6 +169,19 @@ pub struct Symptoms {
     pub replaced_files: Vec<String>,
     /// The zxid of a client that was rejected in the last minute for being ahead of this server.
     pub future_zxid: Option<Zxid>,
+}
+
+/// How close a server is to delaying its clients for lack of memory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemoryPressure {
+    /// What clients hold of the memory that they may hold before any is delayed.
+    pub client_percent: u64,
+    /// The part of the tree's memory that only snapshots, backups and feeds still need.
+    pub old_version_bytes: u64,
+    /// The connection that holds the most, from 50%.
+    pub largest_client: Option<std::net::SocketAddr>,
+    pub largest_client_bytes: u64,
 }
 
 /// The findings of a server's last health check, by severity.

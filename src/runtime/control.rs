@@ -174,6 +174,10 @@ pub(crate) struct CoreReport {
     pub local_sessions: u64,
     pub watches: u64,
     pub watch_bytes: u64,
+    /// For [`TAKE`] and the status: see `Shard::largest_client`.
+    pub largest_client: Option<(u64, std::net::SocketAddr)>,
+    /// The memory of old versions of the tree.
+    pub pinned_bytes: u64,
     pub data_watches: u64,
     pub watched_paths: u64,
     pub watching_connections: u64,

@@ -5,6 +5,7 @@
 
 mod ensemble;
 mod list;
+mod memory;
 mod server;
 pub(crate) mod sites;
 mod split;

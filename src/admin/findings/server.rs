@@ -1,4 +1,4 @@
-//! The findings about one server: its disk, memory, limits and certificate.
+//! The findings about one server: its disk, limits and certificate.
 
 use super::list::FindingList;
 use super::surveyed::SurveyError;
@@ -15,7 +15,6 @@ const DISK_LOW_PERCENT: u64 = 10;
 const DISK_OUT_PERCENT: u64 = 3;
 /// p99 fsync latency above which a disk is reported as slow.
 const SYNC_SLOW_US: u64 = 50_000;
-const MEMORY_LOW_PERCENT: u64 = 90;
 const FILES_LOW_PERCENT: u64 = 90;
 /// Days before a certificate expires at which warnings start.
 const CERTIFICATE_DAYS: u64 = 14;
@@ -167,18 +166,7 @@ impl FindingList {
         if let Some(certificate) = status.certificate {
             self.certificate(name, certificate);
         }
-        let memory = status.memory;
-        if percent_of(memory.used_bytes, memory.total_bytes) >= MEMORY_LOW_PERCENT {
-            let what = format!(
-                "{name} uses {}% of its available memory.",
-                percent_of(memory.used_bytes, memory.total_bytes)
-            );
-            self.add(
-                Severity::Warning,
-                what,
-                "Add memory, or use the console's Top page to find the clients that grow the tree.",
-            );
-        }
+        self.memory(name, status);
         if percent_of(status.open_files, status.open_files_max) >= FILES_LOW_PERCENT {
             let what = format!(
                 "{name} has {} of {} files open: new connections will soon fail.",

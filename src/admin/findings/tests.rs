@@ -296,6 +296,34 @@ fn each_finding_names_its_server() {
 }
 
 #[test]
+fn the_memory_warning_names_the_largest_client_and_ignores_a_snapshot() {
+    let (mut servers, listed) = three();
+    let own = status(&mut servers[1]);
+    own.memory = MemoryUsage {
+        used_bytes: 240 << 20,
+        total_bytes: 256 << 20,
+    };
+    own.memory_parts.watches = 50 << 20;
+    own.symptoms.memory_pressure = crate::MemoryPressure {
+        client_percent: 79,
+        old_version_bytes: 60 << 20,
+        largest_client: "10.0.0.7:4000".parse().ok(),
+        largest_client_bytes: 48 << 20,
+    };
+    assert_eq!(findings(&servers, &listed), []);
+
+    status(&mut servers[1])
+        .symptoms
+        .memory_pressure
+        .client_percent = 80;
+    assert_eq!(
+        findings(&servers, &listed)[0].what,
+        "The clients of server 2 (zk2:2181) hold 80% of the memory that is left for them, 50 MiB \
+         of it for watches. The largest is 10.0.0.7:4000, with 48 MiB."
+    );
+}
+
+#[test]
 fn a_rejected_client_is_reported_only_if_it_is_ahead_of_the_leader() {
     let (mut servers, listed) = three();
     status(&mut servers[1]).zxid = 9.into();

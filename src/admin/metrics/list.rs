@@ -470,6 +470,11 @@ impl MetricList {
             "Limit on the memory for partial requests, queued requests and responses, and watches.",
         );
         self.gauge(
+            "falconer_client_memory_percent",
+            stats.symptoms.memory_pressure.client_percent,
+            "What clients hold of the memory that they may hold before any is delayed.",
+        );
+        self.gauge(
             "falconer_connections_limit",
             resources.connections_max,
             "Number of client connections above which new ones are rejected.",

@@ -13,9 +13,9 @@ use crate::admin::refusals::RefusalWindow;
 use crate::admin::status::{AdminListener, DiskUsage, MemoryUsage, ServerStatus};
 use crate::admin::top::{LoadSample, Slow, StageLatencies, TopTracker};
 use crate::admin::{
-    CertificateStatus, HostInfo, LastSnapshot, Latency, MemoryParts, ReportedSettings,
-    ResourceStats, ServerMode, ServerStats, StatsListings, Symptoms, fourletter, keeper,
-    membership,
+    CertificateStatus, HostInfo, LastSnapshot, Latency, MemoryParts, MemoryPressure,
+    ReportedSettings, ResourceStats, ServerMode, ServerStats, StatsListings, Symptoms, fourletter,
+    keeper, membership,
 };
 use crate::audit::AuditLog;
 use crate::config::{AdminSection, Settings};
@@ -417,6 +417,7 @@ impl AdminHandler {
                 .flat_map(|r| r.internal_sessions.iter().copied())
                 .collect(),
             symptoms: Symptoms {
+                memory_pressure: self.memory_pressure(reports, &pipeline),
                 recent_refusals: self.refusals.recent(&counters),
                 log_wait_ms: pipeline.log_wait_ms,
                 loop_wait_ms: self.server.silent_ms(),
@@ -483,6 +484,18 @@ impl AdminHandler {
                 address: self.server.admin_address.get().copied(),
                 ..self.admin
             },
+        }
+    }
+
+    fn memory_pressure(&self, reports: &[CoreReport], pipeline: &CoreReport) -> MemoryPressure {
+        let largest = reports.iter().filter_map(|r| r.largest_client).max();
+        let (bytes, address) = largest.unzip();
+        MemoryPressure {
+            client_percent: self.server.budgets.client_percent(),
+            old_version_bytes: pipeline.pinned_bytes,
+            // The status needs no authentication.
+            largest_client: address.filter(|_| !self.enforces_authentication),
+            largest_client_bytes: bytes.unwrap_or(0),
         }
     }
 

@@ -1,9 +1,9 @@
 //! Builds one core's stats report: its counters, plus the lists that a command asks for.
 //! `admin_thread` aggregates the reports.
 
-use crate::admin::fourletter::{SESSIONS, TOP};
+use crate::admin::fourletter::{SESSIONS, STATUS, TOP};
 use crate::admin::{ConnectionStats, SessionStats, StatsListings};
-use crate::control::CoreReport;
+use crate::control::{CoreReport, TAKE};
 use crate::tls_layer::TlsLayer;
 use falconer_core::pipeline::ClockReading;
 use falconer_core::shard::Shard;
@@ -40,6 +40,12 @@ pub(super) fn of(
         sessions: state.session_count() as u64,
         watches: watches.watch_count() as u64,
         watch_bytes: watches.memory_bytes() as u64,
+        largest_client: if word == TAKE || word == STATUS {
+            shard.largest_client()
+        } else {
+            None
+        },
+        pinned_bytes: state.pinned_bytes() as u64,
         data_watches: data.watches as u64,
         watched_paths: data.paths as u64,
         watching_connections: data.conns as u64,

@@ -60,6 +60,11 @@ impl SharedBudgets {
             .bytes_for_tree(now_ms)
     }
 
+    /// Returns what clients hold, as a percentage of what they may hold before any is delayed.
+    pub fn client_percent(&self) -> u64 {
+        self.pool.lock().expect("lock poisoned").client_percent()
+    }
+
     pub(crate) fn sessions(&self) -> MutexGuard<'_, SessionUsage> {
         self.sessions.lock().expect("lock poisoned")
     }
@@ -195,12 +200,8 @@ impl ShardBudgets {
             now_ms,
             resident_bytes: gate.meter().used_bytes(),
             ceiling_bytes: gate.meter().ceiling_bytes(),
-            // The number of a large write's copies is unknown, and the gate has checked that they fit.
-            transient_bytes: if gate.is_in_use(now_ms) {
-                u64::MAX
-            } else {
-                pinned_bytes
-            },
+            pinned_bytes,
+            has_large_copies: gate.is_in_use(now_ms),
         };
         let grant = self.pool().report(shard, own, reading);
 

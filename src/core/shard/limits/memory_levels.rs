@@ -56,6 +56,8 @@ pub(super) struct MemoryLevels {
     /// What clients hold beyond their reserves, and which kind of use that is.
     pub reclaimable_bytes: u64,
     pub ranking: Ranking,
+    /// How full the fullest reserve is.
+    reserve_percent: u64,
 }
 
 impl MemoryLevels {
@@ -75,6 +77,7 @@ impl MemoryLevels {
             socket_reserve: reserve,
             reclaimable_bytes: counted_bytes.saturating_sub(reserve),
             ranking: Ranking::BuffersAndWatches,
+            reserve_percent: percent(counted_bytes.max(usage.socket_bytes), reserve),
         }
     }
 
@@ -109,6 +112,9 @@ impl MemoryLevels {
                 (0, _) => Ranking::Watches,
                 _ => Ranking::BuffersAndWatches,
             },
+            reserve_percent: percent(usage.buffer_bytes, reserves.buffer_bytes)
+                .max(percent(usage.watch_bytes, reserves.watch_bytes))
+                .max(percent(usage.socket_bytes, reserves.socket_bytes)),
         }
     }
 
@@ -180,8 +186,24 @@ impl MemoryLevels {
         above_level.min(self.usage.buffer_bytes.saturating_sub(self.buffer_reserve))
     }
 
+    /// Returns what clients hold, as a percentage of what they may hold before any is delayed.
+    /// `passing_bytes` are in use, but will become free.
+    pub(super) fn client_percent(&self, passing_bytes: u64) -> u64 {
+        let usage = &self.usage;
+        let client_bytes = usage.buffer_bytes + usage.watch_bytes + usage.socket_bytes;
+        let passing_bytes = passing_bytes.max(self.transient_bytes());
+        let lasting_bytes = usage.committed_bytes().saturating_sub(passing_bytes);
+
+        let free_bytes = self.level(52).saturating_sub(lasting_bytes);
+        percent(client_bytes, client_bytes + free_bytes).min(self.reserve_percent)
+    }
+
     fn free_below(&self, level: u64, used_bytes: u64) -> u64 {
         let unused_reserve = self.buffer_reserve.saturating_sub(self.usage.buffer_bytes);
         level.saturating_sub(used_bytes).max(unused_reserve)
     }
+}
+
+fn percent(part: u64, whole: u64) -> u64 {
+    part * 100 / whole.max(1)
 }

@@ -70,9 +70,11 @@ pub(crate) struct MemoryReading {
     pub resident_bytes: u64,
     /// See [`MemoryMeter::ceiling_bytes`](super::memory_meter::MemoryMeter::ceiling_bytes).
     pub ceiling_bytes: u64,
-    /// Memory that becomes free without closing a connection: old versions of the tree, and the
-    /// copies of large writes.
-    pub transient_bytes: u64,
+    /// Old versions of the tree, which become free without closing a connection.
+    pub pinned_bytes: u64,
+    /// The copies of large writes become free too. Their size is unknown, and the gate has checked
+    /// that they fit.
+    pub has_large_copies: bool,
 }
 
 /// What counts when connections are ranked by size.
@@ -203,6 +205,7 @@ pub(crate) struct MemoryPool {
     evicted_ms: u64,
     lowest_used_bytes: u64,
     freed: FreedMemory,
+    client_percent: u64,
 }
 
 impl Default for MemoryPool {
@@ -233,6 +236,7 @@ impl MemoryPool {
             evicted_ms: 0,
             lowest_used_bytes: 0,
             freed: FreedMemory::default(),
+            client_percent: 0,
         }
     }
 
@@ -266,6 +270,11 @@ impl MemoryPool {
 
         self.update_freed(usage, now_ms);
         self.update_eviction(own, usage.used_bytes, now_ms);
+
+        let passing_bytes = reading.pinned_bytes + self.freed.bytes(now_ms);
+        let percent = |levels: MemoryLevels| levels.client_percent(passing_bytes);
+        self.client_percent = percent(self.process).max(percent(self.host));
+
         self.grant(own, now_ms)
     }
 
@@ -273,7 +282,11 @@ impl MemoryPool {
         let socket_bytes = self.total(|shard| shard.connections) * SOCKET_BYTES;
         MemoryUse {
             used_bytes: reading.resident_bytes + socket_bytes,
-            transient_bytes: reading.transient_bytes,
+            transient_bytes: if reading.has_large_copies {
+                u64::MAX
+            } else {
+                reading.pinned_bytes
+            },
             buffer_bytes: self.total(|shard| shard.buffer_bytes),
             promised_bytes: self.total(|shard| shard.promised_bytes),
             watch_bytes: self.total(|shard| shard.watch_bytes),
@@ -504,6 +517,11 @@ impl MemoryPool {
         self.process.reclaimable_bytes + self.freed.bytes(now_ms)
     }
 
+    /// See [`MemoryLevels::client_percent`].
+    pub(crate) fn client_percent(&self) -> u64 {
+        self.client_percent
+    }
+
     /// Panics unless the pool knows `reported` as the shard's usage, and can collect what it is owed.
     pub(crate) fn assert_invariants(&self, shard: u16, reported: ShardMemory) {
         let known = self.shards.get(&shard).map(|entry| entry.memory);
@@ -554,7 +572,7 @@ mod tests {
             now_ms,
             resident_bytes: mib * MIB,
             ceiling_bytes: 512 * MIB,
-            transient_bytes: 0,
+            ..MemoryReading::default()
         }
     }
 
@@ -800,13 +818,49 @@ mod tests {
         assert_eq!(eviction(holding(40, 35)), Some(Ranking::Buffers));
     }
 
+    fn client_percent(own: ShardMemory, reading: MemoryReading) -> u64 {
+        let mut pool = pool();
+        pool.report(0, own, reading);
+        pool.client_percent()
+    }
+
+    #[test]
+    fn clients_reach_a_hundred_percent_when_requests_begin_to_wait() {
+        for ceiling_mib in [512, 300] {
+            for buffer_mib in 0..ceiling_mib - 100 {
+                let own = holding(buffer_mib, 0);
+                let reading = MemoryReading {
+                    ceiling_bytes: ceiling_mib * MIB,
+                    ..resident(100 + buffer_mib, 0)
+                };
+                let waits = pool().report(0, own, reading).pause_at_bytes == 0;
+                assert_eq!(client_percent(own, reading) == 100, waits, "{buffer_mib}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_tree_a_snapshot_or_a_neighbour_does_not_make_modest_clients_look_large() {
+        let during_snapshot = MemoryReading {
+            pinned_bytes: 150 * MIB,
+            ..resident(470, 0)
+        };
+        let on_a_full_host = MemoryReading {
+            ceiling_bytes: 100 * MIB,
+            ..resident(100, 0)
+        };
+        for reading in [resident(370, 0), during_snapshot, on_a_full_host] {
+            assert!(client_percent(holding(10, 20), reading) < 60, "{reading:?}");
+        }
+    }
+
     #[test]
     fn clients_do_not_pay_for_the_tree_or_its_old_versions() {
         let grant = pool().report(0, holding(5, 5), resident(500, 0));
         assert!(grant.eviction.is_none() && grant.pause_at_bytes > 5 * MIB);
 
         let during_snapshot = MemoryReading {
-            transient_bytes: 100 * MIB,
+            pinned_bytes: 100 * MIB,
             ..resident(480, 0)
         };
         let grant = pool().report(0, holding(0, 100), during_snapshot);

@@ -8,6 +8,7 @@ use crate::shard::connection::conn::{ClientConn, ConnPhase, SPARE_BYTES_MAX};
 use crate::shard::context::ShardContext;
 use crate::shard::{ConnectionCounts, Shard, ShardAction};
 use falconer_wire::limits::SMALL_SHARE;
+use std::net::SocketAddr;
 
 /// Connections or sessions that an address may have although memory is short.
 const FEW_PER_ADDRESS: usize = 64;
@@ -121,6 +122,22 @@ impl Shard {
                 shard.cx.close_for_memory(conn, watch_bytes)
             });
         }
+    }
+
+    /// Returns the memory and the address of the client that holds the most, once clients hold half
+    /// of what they may. Takes time linear in the number of connections.
+    #[doc(hidden)]
+    pub fn largest_client(&self) -> Option<(u64, SocketAddr)> {
+        if self.cx.budgets.pool().client_percent() < 50 {
+            return None;
+        }
+
+        // Estimating each connection's part of shared paths would take too long.
+        let conn = self
+            .conns()
+            .max_by_key(|conn| conn.buffer_bytes() + self.watches().bytes_of(conn.id))?;
+        let bytes = conn.buffer_bytes() + self.watches().memory_of(conn.id);
+        Some((bytes as u64, conn.peer))
     }
 
     /// Returns whether the host must close this closing connection at once, so that its send in
