@@ -19,6 +19,24 @@ pub struct HostReserves {
     pub socket_bytes: u64,
 }
 
+impl HostReserves {
+    /// A kind of use that is within its reserve must not pay for the other. A client with a few
+    /// megabytes of watches is larger than any of the slow readers that fill the memory.
+    fn ranking(&self, usage: MemoryUse) -> Ranking {
+        if falconer_wire::mutant!(WatchersPayForBuffers) {
+            return Ranking::BuffersAndWatches;
+        }
+
+        let has_excess_buffers = usage.buffer_bytes > self.buffer_bytes;
+        let has_excess_watches = usage.watch_bytes > self.watch_bytes;
+        match (has_excess_buffers, has_excess_watches) {
+            (true, false) => Ranking::Buffers,
+            (false, true) => Ranking::Watches,
+            _ => Ranking::BuffersAndWatches,
+        }
+    }
+}
+
 /// The memory of the process, and the part of it that the clients of all shards hold.
 #[derive(Clone, Copy, Default)]
 pub(super) struct MemoryUse {
@@ -53,7 +71,7 @@ pub(super) struct MemoryLevels {
     range_bytes: u64,
     buffer_reserve: u64,
     pub socket_reserve: u64,
-    /// What clients hold beyond their reserves, and which kind of use that is.
+    /// What clients hold beyond their reserves.
     pub reclaimable_bytes: u64,
     pub ranking: Ranking,
     /// How full the fullest reserve is.
@@ -66,6 +84,7 @@ impl MemoryLevels {
         usage: MemoryUse,
         memory_bytes: u64,
         frames_bytes: u64,
+        reserves: HostReserves,
     ) -> MemoryLevels {
         let reserve = memory_bytes / 32;
         let counted_bytes = usage.watch_bytes + usage.buffer_bytes.saturating_sub(frames_bytes);
@@ -76,7 +95,7 @@ impl MemoryLevels {
             buffer_reserve: reserve + frames_bytes,
             socket_reserve: reserve,
             reclaimable_bytes: counted_bytes.saturating_sub(reserve),
-            ranking: Ranking::BuffersAndWatches,
+            ranking: reserves.ranking(usage),
             reserve_percent: percent(counted_bytes.max(usage.socket_bytes), reserve),
         }
     }
@@ -106,12 +125,7 @@ impl MemoryLevels {
             buffer_reserve: reserves.buffer_bytes,
             socket_reserve: reserves.socket_bytes,
             reclaimable_bytes: excess_buffers + excess_watches,
-            // A kind of use that is within its reserve must not pay for the other.
-            ranking: match (excess_buffers, excess_watches) {
-                (_, 0) => Ranking::Buffers,
-                (0, _) => Ranking::Watches,
-                _ => Ranking::BuffersAndWatches,
-            },
+            ranking: reserves.ranking(usage),
             reserve_percent: percent(usage.buffer_bytes, reserves.buffer_bytes)
                 .max(percent(usage.watch_bytes, reserves.watch_bytes))
                 .max(percent(usage.socket_bytes, reserves.socket_bytes)),

@@ -265,7 +265,12 @@ impl MemoryPool {
         let usage = self.usage(reading);
         // The ceiling is one of resident memory, which the sockets are not part of.
         let ceiling_bytes = reading.ceiling_bytes.saturating_add(usage.socket_bytes);
-        self.process = MemoryLevels::of_process(usage, self.memory_bytes, self.frames_bytes);
+        self.process = MemoryLevels::of_process(
+            usage,
+            self.memory_bytes,
+            self.frames_bytes,
+            self.host_reserves,
+        );
         self.host = MemoryLevels::of_host(usage, ceiling_bytes, self.host_reserves);
 
         self.update_freed(usage, now_ms);

@@ -295,6 +295,25 @@ fn the_memory_of_a_leak_comes_back_although_other_watches_lie_among_it() {
 }
 
 #[test]
+fn a_modest_watcher_does_not_pay_for_unread_responses() {
+    detects("WatchersPayForBuffers", "bystanders were closed", || {
+        let modest = Behaviour {
+            requests: 8000,
+            ..leaker()
+        };
+        let reader = Behaviour {
+            start_ms: 500,
+            ..silent(Work::Read)
+        };
+        let mut crowd = Crowd::new(2, &[vec![modest], vec![reader; 150]].concat());
+
+        crowd.run_until(10_000, |clients| clients[1..].iter().any(|c| c.is_closed));
+        crowd.run_for(500);
+        assert_connected(&crowd.clients[..1]);
+    });
+}
+
+#[test]
 fn leaks_stay_within_what_a_neighbour_leaves() {
     for leak in [
         vec![leaker()],
