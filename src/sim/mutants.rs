@@ -169,7 +169,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ),
     (
         "LeaseNeverEnds",
-        "a server that cannot win an election renews its pre-vote lease forever",
+        "a server that cannot win an election renews its pre-vote grant forever",
     ),
     (
         "LocalSessionStartsEarly",

@@ -1,7 +1,7 @@
 //! The state that a server keeps across role changes: its log, its promise, the voters and the
 //! links. Every role's handlers borrow it.
 
-use super::election::{EpochLimit, PreVoteLease};
+use super::election::{EpochLimit, PreVoteGrant};
 use super::leader::priority::Priorities;
 use super::outbox::Outbox;
 use super::replication::incoming::SnapshotFetch;
@@ -56,7 +56,7 @@ pub(super) struct ZabContext {
     pub bootstrap: BootstrapGuard,
     pub restart: RestartGuard,
     pub epoch_limit: EpochLimit,
-    pub lease: Option<PreVoteLease>,
+    pub pre_vote_grant: Option<PreVoteGrant>,
     /// The last epoch whose leader announced that it stepped down.
     pub ended: u32,
     pub priorities: Priorities,
@@ -110,7 +110,7 @@ impl ZabContext {
             bootstrap: BootstrapGuard::new(config.server, start.promise, last.zxid),
             restart,
             epoch_limit: EpochLimit::new(start.promise.epoch, now_ms),
-            lease: None,
+            pre_vote_grant: None,
             ended: 0,
             priorities: Priorities::new(config.server, config.ack_stall_ms),
             timeouts: Timeouts::new(&config),
@@ -178,7 +178,7 @@ impl ZabContext {
         self.announce_priority();
         self.relays.forget(peer);
         self.timeouts.on_peer_down(peer);
-        self.lease.take_if(|lease| lease.holder() == peer);
+        self.pre_vote_grant.take_if(|grant| grant.holder() == peer);
     }
 
     /// Avoids `peer` as a relay for a while.

@@ -24,7 +24,7 @@ const NAMES_MAX: u64 = 1 << 16;
 pub enum Timeout {
     /// A leader or candidate repeats its messages, and the watermarks are persisted.
     Heartbeat,
-    /// The pre-vote lease and the grace period after a restart end, and a follower begins to
+    /// The pre-vote grant and the grace period after a restart end, and a follower begins to
     /// suspect its leader.
     Lease,
     /// The same, and the role times out: the next pre-vote round starts, or the campaign, the
@@ -82,7 +82,7 @@ impl ExploredZab {
         }
         let Zab { role, cx } = &mut self.0;
         if timeout != Timeout::Heartbeat {
-            cx.lease = None;
+            cx.pre_vote_grant = None;
             if cx.restart.has_started_grace_period() {
                 cx.restart.end_grace_period();
             }

@@ -312,7 +312,7 @@ impl ZabRole {
 
         let delay_ms = match delay {
             PreVoteDelay::Successor(named) if named == cx.me() => 0,
-            PreVoteDelay::Successor(named) => cx.timeouts.pre_vote_lease_ms(named, cx.now_ms),
+            PreVoteDelay::Successor(named) => cx.timeouts.pre_vote_grant_ms(named, cx.now_ms),
             PreVoteDelay::Ranked => {
                 cx.campaign_delay_ms(self.follower().map(|follower| follower.leader))
             }

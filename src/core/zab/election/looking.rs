@@ -19,9 +19,9 @@ pub(in crate::zab) struct LookingState {
     responses: Responses,
     /// Responses from the previous round, for status reports: the current round may be incomplete.
     pub previous: Responses,
-    /// The peers that have had the pre-vote lease. It is not renewed, or a peer that cannot win
+    /// The peers that have had the pre-vote grant. It is not renewed, or a peer that cannot win
     /// would block the others forever.
-    leased: BTreeSet<u16>,
+    granted: BTreeSet<u16>,
     pub successor: Option<AwaitedSuccessor>,
 }
 
@@ -41,7 +41,7 @@ impl LookingState {
             round: 0,
             responses: Default::default(),
             previous: Default::default(),
-            leased: Default::default(),
+            granted: Default::default(),
             successor,
         }
     }
@@ -119,7 +119,7 @@ impl LookingState {
         }
     }
 
-    /// Grants `peer` the pre-vote lease if it goes first, and postpones the next round. Between two
+    /// Gives `peer` the pre-vote grant if it goes first, and postpones the next round. Between two
     /// concurrent candidates with equal logs the higher id wins, unless its disk is full.
     pub(super) fn yields_to(&mut self, cx: &mut ZabContext, peer: u16, last: Zxid) -> bool {
         let goes_first = last == cx.log.durable().zxid && peer < cx.me() && !cx.is_disk_full;
@@ -131,14 +131,14 @@ impl LookingState {
         }
 
         // A peer that cannot win would otherwise postpone this server's rounds forever.
-        if self.leased.contains(&peer) && !mutant!(LeaseNeverEnds) {
+        if self.granted.contains(&peer) && !mutant!(LeaseNeverEnds) {
             return !cx.is_outranked(peer, last);
         }
 
-        let Some(until_ms) = cx.grant_lease(peer, last) else {
+        let Some(until_ms) = cx.grant_pre_vote(peer, last) else {
             return false;
         };
-        self.leased.insert(peer);
+        self.granted.insert(peer);
         self.next_round_ms = self.next_round_ms.max(until_ms);
         true
     }

@@ -93,19 +93,19 @@ pub(super) enum Rejection {
     RollbackProtection(RestartBlock),
     /// This server leads, or has recently heard from another leader.
     HasLeader,
-    /// This server or the holder of its pre-vote lease goes first. Applies only to pre-votes.
+    /// This server or the holder of its pre-vote grant goes first. Applies only to pre-votes.
     Outranked,
 }
 
 /// A granted pre-vote. Until its holder has had time to campaign, candidates that rank lower by
 /// (last zxid, server id) are rejected.
 #[derive(Clone, Debug)]
-pub(super) struct PreVoteLease {
+pub(super) struct PreVoteGrant {
     to: (Zxid, u16),
     until_ms: u64,
 }
 
-impl PreVoteLease {
+impl PreVoteGrant {
     pub(super) fn holder(&self) -> u16 {
         self.to.1
     }
@@ -183,7 +183,7 @@ impl ZabRole {
         }
     }
 
-    /// Checks whether `peer`, which is eligible, goes first; if so, grants it the pre-vote lease.
+    /// Checks whether `peer`, which is eligible, goes first; if so, gives it the pre-vote grant.
     fn check_rank(
         &mut self,
         cx: &mut ZabContext,
@@ -194,7 +194,7 @@ impl ZabRole {
             ZabRole::Looking(looking) => looking.yields_to(cx, peer, last.zxid),
             ZabRole::Candidate(_) | ZabRole::Leader(_) => false,
             ZabRole::Follower(_) | ZabRole::Repairing(_) => {
-                cx.grant_lease(peer, last.zxid).is_some()
+                cx.grant_pre_vote(peer, last.zxid).is_some()
             }
         };
         if yields {
@@ -504,21 +504,21 @@ impl ZabContext {
         members == Zxid::ZERO && !self.disk.is_member() && self.knows_of_history()
     }
 
-    /// Whether the pre-vote lease is held by a server that ranks above `peer`.
+    /// Whether the pre-vote grant is held by a server that ranks above `peer`.
     fn is_outranked(&self, peer: u16, last: Zxid) -> bool {
-        self.lease
+        self.pre_vote_grant
             .as_ref()
-            .is_some_and(|lease| self.now_ms < lease.until_ms && (last, peer) < lease.to)
+            .is_some_and(|grant| self.now_ms < grant.until_ms && (last, peer) < grant.to)
     }
 
-    /// Grants `peer` the pre-vote lease and returns its end, unless the peer ranks below the
+    /// Gives `peer` the pre-vote grant and returns its end, unless the peer ranks below the
     /// current holder.
-    fn grant_lease(&mut self, peer: u16, last: Zxid) -> Option<u64> {
+    fn grant_pre_vote(&mut self, peer: u16, last: Zxid) -> Option<u64> {
         if self.is_outranked(peer, last) {
             return None;
         }
-        let until_ms = self.now_ms + self.timeouts.pre_vote_lease_ms(peer, self.now_ms);
-        self.lease = Some(PreVoteLease {
+        let until_ms = self.now_ms + self.timeouts.pre_vote_grant_ms(peer, self.now_ms);
+        self.pre_vote_grant = Some(PreVoteGrant {
             to: (last, peer),
             until_ms,
         });

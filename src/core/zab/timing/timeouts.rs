@@ -3,8 +3,8 @@
 //! The configured election timeout is the minimum, and applies on a healthy network. Round trips,
 //! late heartbeats, slow fsyncs and failed attempts raise the timeouts, up to `syncLimit` for
 //! silence and `initLimit` for a campaign. Measurements decay, so the timeouts shrink again. No
-//! safety property depends on any of them: there are no leases, and a `sync` is confirmed by a
-//! quorum.
+//! safety property depends on any of them: a lease has a fixed length, and a `sync` is confirmed
+//! by a quorum.
 
 use crate::zab::ZabConfig;
 use falconer_wire::mutant;
@@ -252,7 +252,7 @@ impl Timeouts {
 
     /// Returns how long `peer` may need, after its pre-vote was granted, to persist its promise and
     /// request the vote.
-    pub(crate) fn pre_vote_lease_ms(&self, peer: u16, now_ms: u64) -> u64 {
+    pub(crate) fn pre_vote_grant_ms(&self, peer: u16, now_ms: u64) -> u64 {
         (self.heartbeat_ms + self.round_trip_ms(peer, now_ms) + WRITES_IN_A_ROW * self.disk_ms())
             .min(self.sync_limit_ms)
     }
