@@ -286,6 +286,8 @@ pub struct ClientChecker {
     /// Shared state of the recipe checks.
     pub recipes: Recipes,
     acknowledged: Zxid,
+    /// The transaction that created each session.
+    created: BTreeMap<i64, Zxid>,
     shown: Zxid,
     first_ids: Ids,
     /// The zxid of the last `forget` call.
@@ -326,6 +328,7 @@ impl ClientChecker {
             registers: Registers::default(),
             recipes: Recipes::default(),
             acknowledged: Zxid::ZERO,
+            created: BTreeMap::new(),
             shown: Zxid::ZERO,
             first_ids,
             forgot_at: Zxid::ZERO,
@@ -373,10 +376,10 @@ impl ClientChecker {
             .collect();
         let (session, password) = all[pick.checked_rem(all.len() as u64)? as usize];
         // The model knows a session before the shards do, and so before any client could have its
-        // password. Only a standalone server answers from the shard's view. A session id ends with
-        // the zxid that created it.
+        // password. Only a standalone server answers from the shard's view.
+        let created = self.created.get(&session);
         let is_known =
-            self.has_membership || Zxid::from(session & 0x00ff_ffff_ffff_ffff) <= self.acknowledged;
+            self.has_membership || created.is_some_and(|zxid| *zxid <= self.acknowledged);
         is_known.then_some((session, password))
     }
 

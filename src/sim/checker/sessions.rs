@@ -54,6 +54,7 @@ impl ClientChecker {
         zxid: Zxid,
         now_ms: u64,
     ) {
+        self.created.entry(session).or_insert(zxid);
         let requested_ms = self.conns[&link].hello_ms.unwrap_or(now_ms);
         if let Some(before) = self.clocks.insert(
             session,

@@ -29,7 +29,8 @@ impl Leader {
     ) {
         let mut terms = SessionParams::decode(body).expect("request was validated on arrival");
         let zxid = cx.next_zxid();
-        let session = session_id(origin.server, zxid, |id| now.state.session(id).is_some());
+        let is_taken = |id| now.state.session(id).is_some();
+        let session = session_id(origin.server, zxid, cx.config.boot, is_taken);
         if cx.config.zookeeper_passwords {
             terms.password = zk_password::password(session);
         }
@@ -317,8 +318,13 @@ impl Leader {
 /// to 127, so that ids are positive and never look like a TTL), and the rest is the unique zxid.
 /// Only a session imported from ZooKeeper can collide; then the top bits of the zxid part are
 /// varied.
-fn session_id(server: u16, zxid: Zxid, is_taken: impl Fn(i64) -> bool) -> i64 {
-    let id = (i64::from(server & 0x7f) << 56) | (zxid.0 & 0x00ff_ffff_ffff_ffff) as i64;
+///
+/// A server that starts empty repeats its zxids, so the leader's random `boot` is added to the
+/// counter. An epoch has one such run, which keeps the ids of a history unique.
+fn session_id(server: u16, zxid: Zxid, boot: u32, is_taken: impl Fn(i64) -> bool) -> i64 {
+    let id = i64::from(server & 0x7f) << 56
+        | i64::from(zxid.epoch() & 0x00ff_ffff) << 32
+        | i64::from(zxid.counter().wrapping_add(boot));
     (0..=0xff)
         .map(|bits| id ^ bits << 48)
         .find(|id| !is_taken(*id))
@@ -331,10 +337,16 @@ mod tests {
     use falconer_wire::zxid::Zxid;
 
     #[test]
+    fn the_run_changes_only_the_counter() {
+        let ids = [1, u32::MAX].map(|boot| session_id(3, Zxid::new(2, 7), boot, |_| false));
+        assert_eq!(ids, [0x0300_0002_0000_0008, 0x0300_0002_0000_0006]);
+    }
+
+    #[test]
     fn an_imported_session_keeps_its_id() {
-        let first = session_id(3, Zxid::new(0x1001, 7), |_| false);
+        let first = session_id(3, Zxid::new(0x1001, 7), 0, |_| false);
         assert_eq!(first, 0x0300_1001_0000_0007);
-        let second = session_id(3, Zxid::new(0x1001, 7), |id| id == first);
+        let second = session_id(3, Zxid::new(0x1001, 7), 0, |id| id == first);
         assert!(second != first && second >> 56 == 3, "{second:x}");
     }
 }
