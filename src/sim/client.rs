@@ -278,6 +278,14 @@ impl SimClient {
         self.attached && !self.closing && !self.was_paused && !self.gives_up(now_ms)
     }
 
+    /// Whether the client is connected, and has heard from its server so recently that its session
+    /// is in no danger.
+    pub(crate) fn can_wait(&self, now_ms: u64) -> bool {
+        // A server waits for half the timeout, less the interval of its checks and the drift.
+        let patience_ms = (self.timeout_ms * 48 / 100).saturating_sub(150);
+        self.believes_connected(now_ms) && now_ms < self.last_received_ms + patience_ms
+    }
+
     /// Describes the client's state for a violation report.
     pub fn describe(&self) -> String {
         let SimClient {

@@ -464,6 +464,14 @@ pub const MUTANTS: &[(&str, &str)] = &[
         "sessions never expire on a server that sends no activity reports",
     ),
     (
+        "DisconnectsWhenLeaseEnds",
+        "a server closes its connections although it is about to renew its lease",
+    ),
+    (
+        "HandshakeConfirmsMove",
+        "an abandoned connection attempt expires a session whose client is on another server",
+    ),
+    (
         "NewVersionTooEarly",
         "a leader uses a version that not all servers support",
     ),

@@ -261,6 +261,11 @@ pub struct RunPlan {
     /// Clients give up on a silent server, as stock clients do.
     #[serde(default, skip_serializing_if = "is_default")]
     pub read_timeouts: bool,
+    /// A server does not learn that a client has given up.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub half_open: bool,
+    /// `replication.leaderless_ms`, if it is not the default.
+    pub leaderless_ms: Option<u64>,
     /// The server whose tree has a low limit.
     pub limited_server: Option<u16>,
     /// What each server has for trees and their old versions, beyond the size of an empty tree.
@@ -327,6 +332,8 @@ impl RunPlan {
             priorities: false,
             leases: false,
             read_timeouts: false,
+            half_open: false,
+            leaderless_ms: None,
             limited_server: None,
             tree_room_bytes: None,
             log_bytes_max: None,
@@ -420,7 +427,8 @@ impl RunPlan {
         {
             plan.roll_upgrades(&mut SimRng::new(seed ^ 0x0b5e));
         }
-        plan.local_sessions &= plan.voters > 1;
+        // The checker learns of a local session from the response, which nobody would receive.
+        plan.local_sessions &= plan.voters > 1 && !plan.half_open;
 
         // A server whose log is under repair reports no position, so the others might wait for it
         // forever.

@@ -140,6 +140,8 @@ impl Sequencer {
             "only pacing defers requests"
         );
         self.held.assert_invariants(self.cx.zab.committed());
+        self.local.assert_invariants();
+        self.assert_lease_invariants();
     }
 
     // ---- queries
@@ -484,9 +486,11 @@ impl Sequencer {
         self.cx.report_quorum(self.leader.is_some());
         self.cx
             .close_to_clients_if_stalled(self.leader.is_some(), now_ms);
+        self.publish_lease_outlook(now_ms);
         self.grant_leases(now_ms);
 
-        self.local.expire(&mut self.cx, now_ms);
+        let is_reachable = self.accepts_handshakes(now_ms);
+        self.local.expire(&mut self.cx, is_reachable, now_ms);
         self.cx.expiry = ExpiryBacklog::None;
         if now_ms >= self.pause_end_ms() {
             self.cx.allow_large_txn();

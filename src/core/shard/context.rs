@@ -12,7 +12,7 @@ use super::monitoring::audit::ShardAuditLog;
 use super::monitoring::metrics::ShardMetrics;
 use super::read::long_reads::LongReads;
 use super::read::reads::{ChildListCache, ReadContext};
-use super::session::lease::ShardLease;
+use super::session::lease::{LeaseVerdict, ShardLease};
 use super::session::session_table::SessionTable;
 use super::write::submits::SubmitQueue;
 use super::{ShardAction, ShardConfig, SharedBudgets};
@@ -248,6 +248,10 @@ impl ShardContext {
         if conn.phase != ConnPhase::Closing {
             self.release_resources(conn);
             conn.drop_requests();
+            // A response would tell the client that its session is alive.
+            if conn.lease == LeaseVerdict::Withhold {
+                conn.discard_output();
+            }
             self.actions.push(ShardAction::Close(conn.id));
         }
     }
@@ -256,7 +260,7 @@ impl ShardContext {
     /// activity is still reported.
     pub(super) fn release_resources(&mut self, conn: &mut ClientConn) {
         conn.phase = ConnPhase::Closing;
-        if conn.touched {
+        if std::mem::take(&mut conn.touched) {
             self.submits.push(ToSequencer::Touch {
                 session: conn.session,
             });

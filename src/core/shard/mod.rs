@@ -294,12 +294,13 @@ impl Shard {
     }
 
     /// Returns the time in ms at which the shard must next wake up for a delayed connection, for
-    /// credit or to free memory.
+    /// credit, for the lease or to free memory.
     pub fn wake_ms(&self) -> Option<u64> {
         let grant = self.cx.budgets.grant();
         let eviction_ms = grant.eviction.map(|_| grant.until_ms);
         let scheduled_ms = self.cx.scheduler.wake_ms(self.cx.now_ms);
-        scheduled_ms.into_iter().chain(eviction_ms).min()
+        let times_ms = [scheduled_ms, eviction_ms, self.cx.lease.wake_ms()];
+        times_ms.into_iter().flatten().min()
     }
 
     pub fn state(&self) -> &Arc<TreeView> {

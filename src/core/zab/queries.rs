@@ -214,6 +214,19 @@ impl Zab {
         self.cx.is_voter()
     }
 
+    pub(crate) fn has_vote(&self, server: u16) -> bool {
+        self.cx.voters.is_voter(server)
+    }
+
+    /// Whether this server campaigns, or waits for the candidate that it has voted for.
+    pub(crate) fn is_in_campaign(&self) -> bool {
+        match &self.role {
+            ZabRole::Candidate(_) => true,
+            ZabRole::Follower(follower) => follower.awaits_its_candidate(),
+            ZabRole::Looking(_) | ZabRole::Leader(_) | ZabRole::Repairing(_) => false,
+        }
+    }
+
     /// Whether this server still needs a committed `Admit` record for its disk.
     pub fn awaits_admission(&self) -> bool {
         self.cx.disk.awaits_admission()

@@ -152,6 +152,8 @@ pub struct SimProcess {
     pub stops: bool,
     /// The view that is scrubbed before the next loop iteration.
     scrubbing: Option<Arc<TreeView>>,
+    /// The connections that were just closed because the lease has ended, with their shards.
+    pub(crate) lease_closes: Vec<(usize, ConnId)>,
 }
 
 /// The inputs pending for the pipeline's next loop iteration.
@@ -318,6 +320,7 @@ impl SimProcess {
             outs: Vec::new(),
             stops: false,
             scrubbing: None,
+            lease_closes: Vec::new(),
         };
         if !settings.tight {
             process
@@ -479,6 +482,9 @@ impl SimProcess {
                 | ShardAction::FourLetter(..)
                 | ShardAction::Kerberos(_) => continue,
             };
+            if close && shard.replica.has_lost_lease(conn) {
+                self.lease_closes.push((k, conn));
+            }
             let bytes = if close {
                 shard.replica.take_last_output(conn)
             } else {

@@ -54,6 +54,7 @@ pub struct ProcessSettings {
     pub local_sessions: bool,
     pub(crate) read_only: bool,
     pub(crate) priority: Option<u32>,
+    pub(crate) leaderless_ms: Option<u64>,
     /// See [`ZabConfig::relays`].
     pub relays: bool,
     /// Uses very small queue limits.
@@ -297,8 +298,10 @@ pub(super) fn node_config(
         may_change: settings.reconfigures,
     };
     let lists_members = settings.members.is_some() || settings.edits_list;
+    let defaults = SequencerConfig::alone(settings.server, settings.shards);
     SequencerConfig {
         boot,
+        leaderless_ms: settings.leaderless_ms.unwrap_or(defaults.leaderless_ms),
         counter_max: settings.counter_max,
         large_step_nodes: if settings.offloads {
             1
@@ -320,6 +323,6 @@ pub(super) fn node_config(
         },
         zab: zab_config(settings, boot, &members),
         members,
-        ..SequencerConfig::alone(settings.server, settings.shards)
+        ..defaults
     }
 }

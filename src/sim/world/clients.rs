@@ -68,6 +68,12 @@ impl ClientSlot {
         self.link.as_ref().map(|link| link.server)
     }
 
+    /// Whether the client uses this connection.
+    pub(super) fn is_on(&self, server: u16, shard: usize, conn: ConnId) -> bool {
+        let link = self.link.as_ref();
+        link.is_some_and(|link| (link.server, link.shard, link.conn) == (server, shard, conn))
+    }
+
     /// Whether the client is connected and has no request in flight.
     pub(super) fn is_idle(&self) -> bool {
         self.link.is_some() && self.client.is_idle()
@@ -93,7 +99,11 @@ impl World {
         let only_pings = self.plan.story == Some(Story::LongOutage) && client > 2;
         let slot = &mut self.clients[client];
         if slot.client.gives_up(now_ms) {
-            return self.cut_client(client);
+            return if self.plan.half_open {
+                self.hang_up(client)
+            } else {
+                self.cut_client(client)
+            };
         }
         if slot.link.is_none() {
             if slot.client.wants_connection(now_ms) {

@@ -711,6 +711,7 @@ impl World {
             shards: self.plan.shards + usize::from(self.plan.consumers > 0),
             has_consumers: self.plan.consumers > 0,
             election_timeout_ms: self.plan.election_timeout_ms,
+            leaderless_ms: self.plan.leaderless_ms,
             sync_limit_ms: if self.plan.has_sustained_slowness() {
                 10_000
             } else {

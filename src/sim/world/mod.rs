@@ -45,6 +45,7 @@ mod faults;
 mod flips;
 mod maintenance;
 mod majority;
+mod needless_closes;
 mod operator;
 mod peer_links;
 mod quota;
@@ -530,6 +531,7 @@ impl World {
         }
         process.pipeline.sequencer().assert_invariants();
         self.check_majority_commits(server, &process.pipeline);
+        self.check_lease_closes(server, &mut process);
         self.report_durable_state(server, &mut process);
         let outs = std::mem::take(&mut process.outs);
         let leads = match process.pipeline.sequencer().role_status() {

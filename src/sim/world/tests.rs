@@ -69,6 +69,7 @@ const RAREST: &[&str] = &[
     "peer snapshot preempts a tree replacement",
     "staged batch discarded for a peer snapshot",
     "read-only client served",
+    "responses withheld because the lease expired",
     "write exceeds a quota",
     "promoted observer recalled from its relay",
     "reconfiguration blocked by lost disks",

@@ -75,6 +75,11 @@ impl Sequencer {
         };
         match frame {
             LinkFrame::Message(message) => {
+                if let PeerMessage::PreVote { .. }
+                | PeerMessage::PreVoteReply { granted: true, .. } = message
+                {
+                    self.on_leaderless_peer(peer, now_ms);
+                }
                 if let Some(message) = self.cx.zab.receive(peer, message, now_ms) {
                     let now = Now {
                         state,

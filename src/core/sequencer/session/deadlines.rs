@@ -7,7 +7,7 @@
 //! In an ensemble that report may never come, while the server still responds to the client. The
 //! session is then due one timeout after the server's lease (`handoff::lease`) has ended.
 
-use crate::handoff::lease::lease_ms;
+use crate::handoff::lease::{LeaseStart, lease_ms};
 use crate::id_map::IdMap;
 use falconer_wire::mutant;
 use falconer_wire::txn::Origin;
@@ -24,6 +24,36 @@ pub enum SessionHolder {
     Unassigned,
 }
 
+/// What shows that a session's client is with its holder.
+///
+/// A move may come from an abandoned connection attempt. The client is then on a server that has yet
+/// to learn of the move, and the holder reports nothing but the handshake.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Whereabouts {
+    /// No other server can have the client.
+    Certain,
+    /// The holder has not reported the client since the move, or since another server did.
+    Unknown,
+    /// The holder's one report may be that of the handshake.
+    ReportedOnce,
+    Confirmed,
+}
+
+impl Whereabouts {
+    fn may_be_elsewhere(self) -> bool {
+        matches!(self, Whereabouts::Unknown | Whereabouts::ReportedOnce)
+    }
+
+    fn after_report_of_holder(self) -> Whereabouts {
+        match self {
+            Whereabouts::Certain => Whereabouts::Certain,
+            Whereabouts::Unknown if mutant!(HandshakeConfirmsMove) => Whereabouts::Certain,
+            Whereabouts::Unknown => Whereabouts::ReportedOnce,
+            Whereabouts::ReportedOnce | Whereabouts::Confirmed => Whereabouts::Confirmed,
+        }
+    }
+}
+
 struct SessionTimer {
     timeout_ms: u64,
     deadline_ms: u64,
@@ -32,17 +62,15 @@ struct SessionTimer {
     holder: SessionHolder,
     /// The run of the holder's server in which the session connected.
     boot: u32,
-    /// The holder has not reported the client since the session moved. The move may come from an
-    /// abandoned connection attempt, so the client may be on a server that has yet to learn of it.
-    may_be_elsewhere: bool,
+    whereabouts: Whereabouts,
 }
 
 /// What the leader knows of a server's lease.
 #[derive(Default)]
 struct KnownLease {
     boot: Option<u32>,
-    /// The latest start that the server has requested, on its own clock.
-    from_ms: u64,
+    /// The latest start that the server has requested.
+    start: LeaseStart,
     /// The session time at which that request arrived. The lease began no later.
     requested_ms: u64,
 }
@@ -78,6 +106,32 @@ impl SessionDeadlines {
         }
     }
 
+    /// Takes time linear in the number of sessions.
+    pub(crate) fn assert_invariants(&self) {
+        let session_ms = self.last_turn_ms.unwrap_or(0) - self.paused_ms;
+
+        assert_eq!(
+            self.queue.len(),
+            self.timers.len(),
+            "each timer is queued once"
+        );
+        for (queued_ms, session) in &self.queue {
+            let timer = &self.timers[session];
+            assert_eq!(*queued_ms, timer.queued_ms, "a timer knows its key");
+            assert!(
+                *queued_ms <= timer.deadline_ms.max(session_ms + 1),
+                "a timer is queued no later than it is due"
+            );
+        }
+
+        assert!(
+            self.leases
+                .values()
+                .all(|lease| lease.requested_ms <= session_ms),
+            "a lease is noted on the leader's clock"
+        );
+    }
+
     /// Advances to the real time `now_ms` and returns the session time.
     pub fn turn(&mut self, now_ms: u64) -> u64 {
         let gap = now_ms - self.last_turn_ms.unwrap_or(now_ms);
@@ -101,7 +155,7 @@ impl SessionDeadlines {
                 queued_ms: deadline_ms,
                 holder,
                 boot: 0,
-                may_be_elsewhere: false,
+                whereabouts: Whereabouts::Certain,
             },
         );
         self.queue.insert((deadline_ms, session));
@@ -114,45 +168,50 @@ impl SessionDeadlines {
             .get_mut(&session)
             .expect("the timeout has started");
         timer.boot = owner.boot;
-        timer.may_be_elsewhere = may_be_elsewhere;
+        if may_be_elsewhere {
+            timer.whereabouts = Whereabouts::Unknown;
+        }
     }
 
     /// Extends the deadline of an active session. Unknown sessions have closed in the meantime and
     /// are ignored.
     pub fn touch(&mut self, session: i64, holder: SessionHolder, session_ms: u64) {
-        if let Some(timer) = self.timers.get_mut(&session)
-            && (timer.holder == holder || timer.may_be_elsewhere)
-        {
-            timer.deadline_ms = timer.deadline_ms.max(session_ms + timer.timeout_ms);
-            timer.may_be_elsewhere = timer.holder != holder;
-        }
+        let Some(timer) = self.timers.get_mut(&session) else {
+            return;
+        };
+        timer.whereabouts = match timer.whereabouts {
+            known if timer.holder == holder => known.after_report_of_holder(),
+            Whereabouts::Certain => return,
+            _ => Whereabouts::Unknown,
+        };
+        timer.deadline_ms = timer.deadline_ms.max(session_ms + timer.timeout_ms);
     }
 
-    /// Records that the run `boot` of `server` may hold a lease from its own time `from_ms`.
+    /// Records that the run `boot` of `server` may hold a lease from `start`.
     pub(crate) fn on_lease_request(
         &mut self,
         server: u16,
         boot: u32,
-        from_ms: u64,
+        start: LeaseStart,
         session_ms: u64,
     ) {
         let lease = self.leases.entry(server).or_default();
 
         // The reports of a new run say nothing about the last responses of the previous one.
         if lease.boot.replace(boot) != Some(boot) {
-            lease.from_ms = 0;
+            lease.start = LeaseStart::default();
             for timer in self.timers.values_mut() {
                 if timer.holder == SessionHolder::Server(server) && timer.boot != boot {
                     timer.deadline_ms =
                         timer.deadline_ms.max(lease.requested_ms + timer.timeout_ms);
                     timer.holder = SessionHolder::Unassigned;
-                    timer.may_be_elsewhere = true;
+                    timer.whereabouts = Whereabouts::Unknown;
                 }
             }
         }
 
-        if from_ms > lease.from_ms {
-            lease.from_ms = from_ms;
+        if start > lease.start {
+            lease.start = start;
             lease.requested_ms = session_ms;
         }
     }
@@ -227,7 +286,7 @@ impl SessionDeadlines {
     /// server can have answered.
     fn expiry_ms(&self, timer: &SessionTimer, session_ms: u64, leader: u16) -> u64 {
         let is_reported = self.drained_ms(timer.holder, session_ms, &|_| true) >= timer.deadline_ms;
-        if is_reported && !timer.may_be_elsewhere {
+        if is_reported && !timer.whereabouts.may_be_elsewhere() {
             return timer.deadline_ms;
         }
 
@@ -389,7 +448,7 @@ mod tests {
     #[test]
     fn a_lease_does_not_delay_a_session_that_is_reported_idle() {
         let mut d = on_follower(false);
-        d.on_lease_request(2, 7, 900, 6000);
+        d.on_lease_request(2, 7, LeaseStart(900), 6000);
         d.report(FOLLOWER, 6000);
         assert_eq!(expires_at(d), Some(6000));
     }
@@ -399,29 +458,42 @@ mod tests {
         assert_eq!(expires_at(on_follower(false)), Some(11_000));
 
         let mut d = on_follower(false);
-        d.on_lease_request(2, 7, 900, 2000);
+        d.on_lease_request(2, 7, LeaseStart(900), 2000);
         // This request does not extend the lease.
-        d.on_lease_request(2, 7, 900, 3000);
+        d.on_lease_request(2, 7, LeaseStart(900), 3000);
         assert_eq!(expires_at(d), Some(13_000));
     }
 
     #[test]
     fn restarts_neither_shorten_nor_extend_the_wait_for_an_earlier_run() {
         let mut d = on_follower(false);
-        d.on_lease_request(2, 7, 900, 2000);
-        d.on_lease_request(2, 8, 100, 4000);
-        d.on_lease_request(2, 9, 100, 6000);
+        d.on_lease_request(2, 7, LeaseStart(900), 2000);
+        d.on_lease_request(2, 8, LeaseStart(100), 4000);
+        d.on_lease_request(2, 9, LeaseStart(100), 6000);
         d.report(FOLLOWER, 6000);
         assert_eq!(expires_at(d), Some(13_000));
     }
 
     #[test]
-    fn a_moved_session_may_be_on_any_server_until_its_holder_reports_it() {
-        for (reporter, expiry_ms) in [(FOLLOWER, 7000), (SessionHolder::Server(3), 12_000)] {
+    fn a_moved_session_may_be_on_any_server_until_its_holder_reports_it_twice() {
+        const OTHER: SessionHolder = SessionHolder::Server(3);
+
+        // One report per second. The holder's first is that of the handshake.
+        let cases: [(&[SessionHolder], u64); 6] = [
+            (&[OTHER], 12_000),
+            (&[FOLLOWER], 12_000),
+            (&[FOLLOWER, FOLLOWER], 8000),
+            (&[FOLLOWER, OTHER], 13_000),
+            (&[FOLLOWER, OTHER, FOLLOWER], 14_000),
+            (&[FOLLOWER, FOLLOWER, OTHER], 14_000),
+        ];
+        for (reporters, expiry_ms) in cases {
             let mut d = on_follower(true);
-            d.touch(1, reporter, 1000);
-            d.report(FOLLOWER, 7000);
-            assert_eq!(expires_at(d), Some(expiry_ms));
+            for (second, reporter) in (1..).zip(reporters) {
+                d.touch(1, *reporter, second * 1000);
+            }
+            d.report(FOLLOWER, 20_000);
+            assert_eq!(expires_at(d), Some(expiry_ms), "{reporters:?}");
         }
     }
 }

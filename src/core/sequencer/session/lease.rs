@@ -6,13 +6,13 @@
 //! get their lease in the same way.
 
 use super::deadlines::SessionHolder;
-use crate::handoff::lease::ServerLease;
+use crate::handoff::lease::{ELECTION_STEP_MS, LeaseStart, ServerLease};
 use crate::sequencer::Sequencer;
 use crate::zab::RoleStatus;
 use crate::zab::frame_kind::FrameKind;
 use crate::zab::message::{EncodedPeerMessage, PeerDecodeError};
 use falconer_wire::{mutant, version};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// The longest interval between two requests. Normally a server makes one per heartbeat.
@@ -25,7 +25,7 @@ const REQUEST_EVERY_MS: u64 = 500;
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaseRequest {
-    from_ms: u64,
+    start: LeaseStart,
     /// The run of the requesting server.
     boot: u32,
     epoch: u32,
@@ -36,7 +36,7 @@ impl LeaseRequest {
         EncodedPeerMessage::extension(
             kind,
             &[
-                &self.from_ms.to_le_bytes(),
+                &self.start.0.to_le_bytes(),
                 &self.boot.to_le_bytes(),
                 &self.epoch.to_le_bytes(),
             ],
@@ -50,7 +50,7 @@ impl LeaseRequest {
             return Err(PeerDecodeError::Shape);
         };
         Ok(LeaseRequest {
-            from_ms: u64::from_le_bytes(*from_ms),
+            start: LeaseStart(u64::from_le_bytes(*from_ms)),
             boot: u32::from_le_bytes(*boot),
             epoch: u32::from_le_bytes(*epoch),
         })
@@ -61,8 +61,10 @@ impl LeaseRequest {
 #[derive(Default)]
 pub(crate) struct LeaseRenewal {
     shared: Arc<ServerLease>,
-    requested_from_ms: u64,
+    requested: LeaseStart,
     last_request_ms: u64,
+    /// When each voter last showed that it has no leader.
+    leaderless_voters: BTreeMap<u16, u64>,
 }
 
 /// The requests that wait for a quorum to acknowledge a heartbeat, oldest first.
@@ -77,6 +79,61 @@ pub(crate) struct PendingGrant {
 impl Sequencer {
     pub(crate) fn set_lease(&mut self, shared: Arc<ServerLease>) {
         self.lease.shared = shared;
+    }
+
+    pub(crate) fn assert_lease_invariants(&self) {
+        let lease = &self.lease;
+        assert!(
+            lease.shared.renewed_ms() <= lease.requested.0,
+            "a server holds only a lease that it has requested"
+        );
+        assert!(
+            lease.requested.0 <= lease.last_request_ms,
+            "no lease starts after its request"
+        );
+
+        if let Some(leader) = self.leader.as_deref() {
+            leader.deadlines.assert_invariants();
+            assert!(
+                leader.grants.iter().is_sorted_by_key(|grant| grant.round),
+                "pending grants are ordered by round"
+            );
+        }
+    }
+
+    /// Returns whether the shards accept a handshake, whatever its timeout.
+    pub(crate) fn accepts_handshakes(&self, now_ms: u64) -> bool {
+        self.cx.gate.is_open() && (self.cx.is_standalone() || self.lease.shared.is_current(now_ms))
+    }
+
+    /// Tells the shards that this thread runs, and whether it waits for a new epoch to start.
+    pub(crate) fn publish_lease_outlook(&mut self, now_ms: u64) {
+        self.lease.shared.on_sequencer_ran(now_ms);
+
+        let leader = self.leader.as_deref();
+        if leader.is_some_and(|leader| !leader.accepts_requests()) || self.cx.zab.is_in_campaign() {
+            self.lease.shared.on_election(now_ms);
+        }
+    }
+
+    /// Handles a pre-vote that `peer` has requested or granted.
+    ///
+    /// That this server has no leader does not show an election: it may be cut off, and then its
+    /// clients should move.
+    pub(crate) fn on_leaderless_peer(&mut self, peer: u16, now_ms: u64) {
+        let zab = &self.cx.zab;
+        if !zab.has_vote(peer) {
+            return;
+        }
+        let voters = &mut self.lease.leaderless_voters;
+        voters.retain(|_, seen_ms| now_ms < *seen_ms + ELECTION_STEP_MS);
+        voters.insert(peer, now_ms);
+
+        // An observer hears only from the voters that start a round.
+        let is_leaderless = |server| server == zab.server() || voters.contains_key(&server);
+        if !zab.is_voter() || zab.is_quorum(is_leaderless) {
+            self.lease.shared.on_election(now_ms);
+        }
     }
 
     /// Records that a client of a local shard is alive.
@@ -137,13 +194,13 @@ impl Sequencer {
         // While the lease advances, the leader waits for this server's reports. A server with a hung
         // log or shard may never send another, and would keep the locks of dead clients forever.
         if mutant!(StalledServerRenewsLease) {
-            lease.requested_from_ms = now_ms;
+            lease.requested = LeaseStart(now_ms);
         } else if self.cx.gate.is_open() {
-            lease.requested_from_ms = lease.shared.all_shards_ran_ms(now_ms);
+            lease.requested = LeaseStart(lease.shared.all_shards_ran_ms(now_ms));
         }
 
         LeaseRequest {
-            from_ms: lease.requested_from_ms,
+            start: lease.requested,
             boot: self.cx.config.boot,
             epoch: self.cx.zab.epoch(),
         }
@@ -161,7 +218,7 @@ impl Sequencer {
         let session_ms = leader.deadlines.turn(now_ms);
         leader
             .deadlines
-            .on_lease_request(server, request.boot, request.from_ms, session_ms);
+            .on_lease_request(server, request.boot, request.start, session_ms);
 
         // Until its epoch is established, a leader may count the votes of an outdated membership.
         let Some(round) = self
@@ -218,9 +275,86 @@ impl Sequencer {
 
     pub(crate) fn on_lease_grant(&mut self, grant: LeaseRequest) {
         // The time in a grant for an earlier run is on another clock.
-        if grant.boot == self.cx.config.boot && grant.from_ms <= self.lease.requested_from_ms {
-            self.lease.shared.renew(grant.from_ms);
-            self.touches.confirm_before(grant.from_ms);
+        if grant.boot == self.cx.config.boot && grant.start <= self.lease.requested {
+            self.lease.shared.renew(grant.start);
+            self.touches.confirm_before(grant.start.0);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::conn_id::ConnId;
+    use crate::handoff::message::{SessionParams, SubmitRequest, ToSequencer, op};
+    use crate::sequencer::SequencerConfig;
+    use crate::tree::TreeState;
+    use crate::zab::quorum::Ensemble;
+    use crate::zab::{ZabConfig, ZabStartState};
+    use falconer_wire::members::Members;
+
+    /// Returns a server that is open to clients, and has no link to the other voters.
+    fn cut_off_server(server: u16) -> Sequencer {
+        let mut config = SequencerConfig {
+            zab: ZabConfig::new(server, Ensemble::majority(1..=5, [6])),
+            ..SequencerConfig::alone(server, 1)
+        };
+        let lines: Vec<_> = (1..=5).map(|id| format!("server.{id}=s{id}:1:2")).collect();
+        let text = lines.join("\n") + "\nserver.6=s6:1:2:observer";
+        config.members.configured = Some(Members::parse(&text).unwrap());
+        config.local.enabled = true;
+
+        let mut sequencer = Sequencer::new(config, ZabStartState::fresh(7), 0);
+        sequencer.cx.gate.on_leader_found();
+        sequencer
+    }
+
+    #[test]
+    fn only_a_quorum_without_a_leader_shows_an_election() {
+        let expects_renewal = |server, pre_votes: &[(u16, u64)]| {
+            let mut sequencer = cut_off_server(server);
+            for (peer, at_ms) in pre_votes {
+                sequencer.on_leaderless_peer(*peer, *at_ms);
+            }
+            sequencer.lease.shared.expects_renewal(5000)
+        };
+        assert!(expects_renewal(1, &[(2, 3000), (3, 4000)]));
+        assert!(!expects_renewal(1, &[(2, 3000), (2, 4000)]));
+        assert!(!expects_renewal(1, &[(2, 3000), (6, 4000)]));
+        assert!(!expects_renewal(1, &[(2, 1000), (3, 4000)]));
+        assert!(!expects_renewal(1, &[(2, 1000), (3, 2000)]));
+        assert!(expects_renewal(6, &[(2, 4000)]));
+    }
+
+    #[test]
+    fn a_local_session_gets_its_full_timeout_once_the_server_accepts_clients_again() {
+        let mut sequencer = cut_off_server(1);
+        let state = TreeState::new(false);
+        let terms = SessionParams {
+            timeout_ms: 10_000,
+            password: [1; 16],
+        };
+        let create = ToSequencer::Submit(SubmitRequest {
+            conn: ConnId::new(0, 0),
+            sequence: 0,
+            route: 0,
+            opcode: op::CREATE_SESSION,
+            session: 0,
+            local: None,
+            ids: None,
+            body: &terms.encode(),
+        });
+        sequencer.on_shard_message(0, create, &state, 0, 0);
+
+        let expiry_ms = (0..60_000).step_by(100).find(|&now_ms| {
+            if now_ms >= 20_000 {
+                sequencer.lease.shared.renew(LeaseStart(now_ms));
+            }
+            let report = ToSequencer::Report { at_ms: now_ms };
+            sequencer.on_shard_message(0, report, &state, now_ms, 0);
+            sequencer.tick(&state, now_ms, 0);
+            sequencer.local_sessions() == 0
+        });
+        assert_eq!(expiry_ms, Some(30_000));
     }
 }

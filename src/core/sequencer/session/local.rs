@@ -54,6 +54,8 @@ pub(crate) struct LocalSessions {
     ids_issued: u32,
     /// The last committed zxid that has been scanned for upgrades.
     as_of: Zxid,
+    /// The server has turned clients away since the timeouts last started.
+    was_unreachable: bool,
 }
 
 /// Marks local session ids, in the byte below the server id. No transaction generates such an id
@@ -67,7 +69,17 @@ impl LocalSessions {
             deadlines: SessionDeadlines::new(shards, gap_ms),
             ids_issued: 0,
             as_of: Zxid::ZERO,
+            was_unreachable: false,
         }
+    }
+
+    pub(crate) fn assert_invariants(&self) {
+        self.deadlines.assert_invariants();
+        assert_eq!(
+            self.deadlines.all().count(),
+            self.by_id.len(),
+            "every local session has a timer"
+        );
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -364,12 +376,22 @@ impl LocalSessions {
         }
     }
 
-    /// Expires local sessions. None expires while the server is closed to clients, since they
-    /// cannot reach it.
-    pub(crate) fn expire(&mut self, cx: &mut SequencerContext, now_ms: u64) {
-        if !cx.gate.is_open() || self.by_id.is_empty() {
+    /// Expires local sessions. None expires while the server turns clients away, and afterwards each
+    /// has its full timeout to reconnect.
+    pub(crate) fn expire(&mut self, cx: &mut SequencerContext, is_reachable: bool, now_ms: u64) {
+        let was_unreachable = std::mem::replace(&mut self.was_unreachable, !is_reachable);
+        if !is_reachable || self.by_id.is_empty() {
             return;
         }
+
+        if was_unreachable {
+            let session_ms = self.deadlines.turn(now_ms);
+            for (id, session) in self.by_id.iter() {
+                let holder = SessionHolder::Shard(session.owner.shard);
+                self.deadlines.touch(*id, holder, session_ms);
+            }
+        }
+
         while let Some(session) = self.next_expired(now_ms) {
             cx.expired += 1;
             if let Some(local) = self.by_id.get(&session) {

@@ -12,6 +12,7 @@ use crate::shard::changes::replay::ReplayPhase;
 use crate::shard::keeper::KeeperStream;
 use crate::shard::limits::bounds::ShardLimits;
 use crate::shard::limits::memory_wait::MemoryWait;
+use crate::shard::session::lease::LeaseVerdict;
 use crate::timing::ResponseStats;
 use falconer_auth::sasl::DigestChallenge;
 use falconer_wire::limits::{HANDSHAKE_BYTES_MAX, INPUT_SLACK_BYTES};
@@ -212,6 +213,7 @@ pub struct ClientConn {
     pub(crate) overflow: InputOverflow,
     /// Closed without sending the remaining output.
     pub(crate) is_aborted: bool,
+    pub(crate) lease: LeaseVerdict,
     /// The client accepts a read-only session, and the server offers them.
     pub(crate) accepts_read_only: bool,
     pub(crate) replay: ReplayPhase,
@@ -275,6 +277,7 @@ impl ClientConn {
             input: InputBuffer::default(),
             overflow: InputOverflow::default(),
             is_aborted: false,
+            lease: LeaseVerdict::Respond,
             accepts_read_only: false,
             replay: ReplayPhase::NotStarted,
             keeper: None,
@@ -453,9 +456,13 @@ impl ClientConn {
         self.ids = Rc::new(ids);
     }
 
-    /// Discards the output of a closing connection.
+    /// Discards the output of a closing connection, including its send in flight.
     pub(crate) fn abort(&mut self) {
         self.is_aborted = true;
+        self.discard_output();
+    }
+
+    pub(crate) fn discard_output(&mut self) {
         self.backlog = OutputBacklog::default();
         self.output = Vec::new();
     }
@@ -557,12 +564,18 @@ impl ClientConn {
         } else {
             self.backlog.is_ready()
         };
-        has_output && self.in_flight == 0 && !self.flush_queued
+        has_output
+            && self.in_flight == 0
+            && !self.flush_queued
+            && self.lease != LeaseVerdict::Withhold
     }
 
     /// Takes the next bytes to send and marks them as in flight.
     pub fn take_output(&mut self) -> Vec<u8> {
-        if self.keeper.is_some() {
+        if self.lease == LeaseVerdict::Withhold {
+            self.flush_queued = false;
+            Vec::new()
+        } else if self.keeper.is_some() {
             self.take_keeper_output()
         } else {
             self.take_frames()

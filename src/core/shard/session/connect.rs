@@ -50,7 +50,7 @@ impl Handshakes {
             Some(request) if conn.accepts_read_only && !cx.is_writable() => {
                 self.accept_read_only(cx, conn, request)
             }
-            Some(request) if !cx.lease.coverage()(request.timeout_ms) => cx.close(conn),
+            Some(request) if !cx.lease.covers(request.timeout_ms) => cx.close(conn),
             // The client would otherwise see the tree go back in time.
             Some(request) if cx.open && request.last_zxid_seen > cx.state.applied() => {
                 conn.phase = ConnPhase::Parked {
@@ -135,7 +135,8 @@ impl Handshakes {
     ) {
         self.open_session(conn, session, params);
         cx.sessions.attach(conn);
-        // The client's timers start with this response, however long the transaction took.
+        // The client's timers start with this response, however long the transaction took. The client
+        // may also have given up by now, so the leader does not conclude that it is here.
         cx.sessions.touch(conn, cx.now_ms);
     }
 

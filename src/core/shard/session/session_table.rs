@@ -157,7 +157,8 @@ impl SessionTable {
         mut report: impl FnMut(i64),
     ) {
         for id in std::mem::take(&mut self.touched) {
-            let Some(conn) = conns.get_mut(id) else {
+            // A connection that has closed was reported then.
+            let Some(conn) = conns.get_mut(id).filter(|conn| conn.touched) else {
                 continue;
             };
             report(conn.session);

@@ -183,6 +183,11 @@ impl FollowerState {
         self.joined_late && !self.serving
     }
 
+    /// Whether this server joined its leader before that was established, and does not serve yet.
+    pub(super) fn awaits_its_candidate(&self) -> bool {
+        !self.joined_late && !self.serving
+    }
+
     /// Returns how long the promise, or else the next batch, has been waiting for the disk.
     pub(super) fn disk_wait_ms(&self, cx: &ZabContext) -> u64 {
         if self.stage == FollowerStage::Promising {
