@@ -10,6 +10,7 @@ import pytest
 import wire
 from lock_campaign import contend
 from outages import FaultyEnsemble
+from sessions import end, kazoo_client
 from slow_links import Proxy, Speed
 
 pytestmark = pytest.mark.time_limit(150)
@@ -53,6 +54,32 @@ def test_a_server_with_a_stopped_event_loop_gives_up_its_clients_and_is_not_read
     with FaultyEnsemble(has_volumes=False) as ensemble:
         ensemble.settle(victim_leads)
         assert_safe(contend(ensemble, fault(), KINDS, 4, is_busy=True, duration_s=30), kept=[])
+
+
+@falconer_only
+@pytest.mark.slow
+def test_an_abandoned_handshake_does_not_expire_the_session_of_a_connected_client():
+    """The victim does not learn that the session has moved to a connection which nobody uses."""
+    ensemble = FaultyEnsemble(has_volumes=False)
+    for server in ensemble.servers:
+        server.settings["minSessionTimeout"] = 2000
+
+    with ensemble, contextlib.ExitStack() as stack:
+        ensemble.settle(victim_leads=False)
+        holder, witness = kazoo_client(ensemble.victim, timeout_s=2), kazoo_client(ensemble.others[0])
+        stack.callback(end, holder)
+        stack.callback(end, witness)
+        holder.create("/held", ephemeral=True)
+        witness.sync("/held")
+        session, password = holder.client_id
+
+        stack.enter_context(ensemble.partition())
+        abandoned = wire.open_session(ensemble.others[0].port, timeout_ms=2000, session=session, password=password)
+        stack.callback(abandoned.close)
+        assert abandoned.hello.session == session
+
+        wire.eventually(lambda: not witness.exists("/held"), within_s=60)
+        assert not holder.connected
 
 
 @pytest.mark.slow
