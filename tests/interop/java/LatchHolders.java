@@ -9,8 +9,8 @@ import org.apache.curator.framework.recipes.leader.LeaderLatchListener;
 import org.apache.curator.retry.RetryForever;
 
 /**
- * Runs one LeaderLatch for each input line "NAME HOSTS PATH TIMEOUT_MS", until a line "NAME". Prints "latch NAME true|false NANOSECONDS"
- * when its leadership changes.
+ * Runs one LeaderLatch for each input line "NAME HOSTS PATH TIMEOUT_MS READ_EVERY_MS", until a line "NAME". Prints
+ * "latch NAME true|false NANOSECONDS" when its leadership changes. With READ_EVERY_MS at 0 the client is idle.
  */
 public class LatchHolders {
     public static void main(String[] args) throws Exception {
@@ -21,10 +21,26 @@ public class LatchHolders {
             if (words.length == 1) {
                 clients.remove(words[0]).close();
             } else {
-                clients.put(words[0], contend(words[0], words[1], words[2], Integer.parseInt(words[3])));
+                CuratorFramework client = contend(words[0], words[1], words[2], Integer.parseInt(words[3]));
+                clients.put(words[0], client);
+                int everyMs = Integer.parseInt(words[4]);
+                if (everyMs > 0) {
+                    new Thread(() -> keepReading(client, everyMs)).start();
+                }
             }
         }
         System.exit(0);
+    }
+
+    static void keepReading(CuratorFramework client, int everyMs) {
+        try {
+            while (true) {
+                client.checkExists().forPath("/");
+                Thread.sleep(everyMs);
+            }
+        } catch (Exception closed) {
+            // Requests are retried until the client is closed.
+        }
     }
 
     static CuratorFramework contend(String name, String hosts, String path, int timeoutMs) throws Exception {

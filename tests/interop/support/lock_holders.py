@@ -120,10 +120,10 @@ class Curator:
                 _, number, holds, at_ns = line.split()
                 self.latches[int(number)].believe(holds == "true", int(at_ns) / 1e9)
 
-    def latch(self, hosts, path, timeout_s):
+    def latch(self, hosts, path, timeout_s, read_every_s=0):
         number = len(self.latches)
         self.latches.append(Latch(close=lambda: print(number, file=self.child.stdin)))
-        print(number, hosts, path, timeout_s * 1000, file=self.child.stdin)
+        print(number, hosts, path, timeout_s * 1000, round(read_every_s * 1000), file=self.child.stdin)
         return self.latches[number]
 
     def close(self):

@@ -2,14 +2,17 @@
 
 import contextlib
 import ctypes
+import dataclasses
 import os
 import signal
-import socket
 import subprocess
 import threading
+import time
+from pathlib import Path
 
 import servers
 import wire
+from old_releases import run_release
 from slow_links import Proxy, Speed
 
 SETTINGS = {"tickTime": 2000, "initLimit": 10, "syncLimit": 5, "maxClientCnxns": 0, "4lw.commands.whitelist": "*"}
@@ -50,12 +53,23 @@ def frozen(mount_point):
         run("fsfreeze", "--unfreeze", mount_point)
 
 
+class GatedSource:
+    def __init__(self, source, gate):
+        self.source, self.gate = source, gate
+
+    def recv(self, size):
+        try:
+            return self.source.recv(size)
+        finally:
+            self.gate.wait()
+
+
 class GatedProxy(Proxy):
     """Forwards nothing in a direction, not even a close, while its event is clear."""
 
-    def __init__(self, target, towards_target, from_target):
+    def __init__(self, target, towards_target, from_target, speed):
         self.towards_target, self.from_target = towards_target, from_target
-        super().__init__(target, Speed())
+        super().__init__(target, speed)
 
     def connect(self, near):
         self.towards_target.wait()
@@ -64,13 +78,18 @@ class GatedProxy(Proxy):
 
     def forward(self, source, sink):
         gate = self.towards_target if source in self.accepted else self.from_target
-        with contextlib.suppress(OSError):
-            while packet := source.recv(1 << 16):
-                gate.wait()
-                sink.sendall(packet)
-        gate.wait()
-        with contextlib.suppress(OSError):
-            sink.shutdown(socket.SHUT_RDWR)
+        super().forward(GatedSource(source, gate), sink)
+
+
+class ZooKeeperProxy(GatedProxy):
+    """A follower retries a refused connection to its new leader, but starts another election if a proxy accepts and closes it."""
+
+    def dial(self, far):
+        for _ in range(40):
+            with contextlib.suppress(ConnectionRefusedError):
+                return super().dial(far)
+            time.sleep(0.1)
+        return super().dial(far)
 
 
 class ThreadExited(Exception):
@@ -80,25 +99,29 @@ class ThreadExited(Exception):
 class FaultyEnsemble(servers.Ensemble):
     """Server 3 is the victim. `has_volumes` gives it file systems that can hang, which needs root."""
 
-    def __init__(self, has_volumes):
-        super().__init__(3, SETTINGS, apache=servers.ORACLE, java_options=["-XX:TieredStopAtLevel=1"])
+    def __init__(self, has_volumes, apache=servers.ORACLE, release=None):
+        super().__init__(3, SETTINGS, apache=apache, java_options=["-XX:TieredStopAtLevel=1"])
         *self.others, self.victim = self.servers
-        self.has_volumes, self.resources = has_volumes, contextlib.ExitStack()
-        self.inbound, self.outbound = threading.Event(), threading.Event()
-        self.inbound.set()
-        self.outbound.set()
+        self.has_volumes, self.release, self.resources = has_volumes, release, contextlib.ExitStack()
+        self.victim_speed, self.others_speed = Speed(), Speed()
+        self.inbound, self.outbound, self.always_open = threading.Event(), threading.Event(), threading.Event()
+        for gate in (self.inbound, self.outbound, self.always_open):
+            gate.set()
 
     def __enter__(self):
         try:
-            for server in [] if servers.ORACLE else self.servers:
+            for server in [] if self.victim.apache else self.servers:
                 server.settings |= LARGE_MACHINE | {"admin.serverPort": servers.free_port()}
 
-            self.route(3, self.others, self.inbound, self.outbound)
-            for number in (1, 2):
-                self.route(number, [self.victim], self.outbound, self.inbound)
+            self.route(3, self.others, self.inbound, self.outbound, self.victim_speed)
+            for number, other in zip((1, 2), reversed(self.others), strict=True):
+                self.route(number, [self.victim], self.outbound, self.inbound, self.victim_speed)
+                self.route(number, [other], self.always_open, self.always_open, self.others_speed)
 
             if self.has_volumes:
                 self.mount_volumes()
+            for server in self.servers if self.release else []:
+                run_release(server, self.release)
             return self.start()
         except BaseException:
             self.__exit__()
@@ -110,9 +133,10 @@ class FaultyEnsemble(servers.Ensemble):
         self.resources.close()
         self.remove()
 
-    def route(self, number, callers, towards, back):
+    def route(self, number, callers, towards, back, speed):
         host, *ports = callers[0].settings[f"server.{number}"].split(":")
-        proxies = [self.resources.enter_context(contextlib.closing(GatedProxy(int(port), towards, back))) for port in ports]
+        kind = ZooKeeperProxy if self.victim.apache else GatedProxy
+        proxies = [self.resources.enter_context(contextlib.closing(kind(int(port), towards, back, speed))) for port in ports]
         for caller in callers:
             caller.settings[f"server.{number}"] = f"{host}:{proxies[0].port}:{proxies[1].port}"
 
@@ -152,6 +176,15 @@ class FaultyEnsemble(servers.Ensemble):
         finally:
             for gate in gates:
                 gate.set()
+
+    @contextlib.contextmanager
+    def slowed(self, speed, **limits):
+        before = dataclasses.asdict(speed)
+        vars(speed).update(limits)
+        try:
+            yield
+        finally:
+            vars(speed).update(before)
 
     def partition(self):
         return self.cut(self.inbound, self.outbound)
@@ -195,6 +228,8 @@ class FaultyEnsemble(servers.Ensemble):
     def stopped_process(self):
         self.victim.child.send_signal(signal.SIGSTOP)
         try:
+            # The main thread takes the signal, which is late if it waits for the disk.
+            wire.eventually(lambda: "T (stopped)" in Path(f"/proc/{self.victim.pid}/status").read_text(), within_s=60)
             yield
         finally:
             self.victim.child.send_signal(signal.SIGCONT)

@@ -42,11 +42,14 @@ class Proxy:
     def connect(self, near: socket.socket) -> None:
         self.accepted.append(near)
         with near, small_socket() as far, contextlib.suppress(OSError):
-            far.connect(("127.0.0.1", self.target))
+            self.dial(far)
             back = threading.Thread(target=self.forward, args=(far, near), daemon=True)
             back.start()
             self.forward(near, far)
             back.join()
+
+    def dial(self, far: socket.socket) -> None:
+        far.connect(("127.0.0.1", self.target))
 
     def forward(self, source: socket.socket, sink: socket.socket) -> None:
         in_flight: queue.SimpleQueue[tuple[float, bytes]] = queue.SimpleQueue()
