@@ -193,6 +193,13 @@ impl Zab {
         self.cx.diff_syncs
     }
 
+    /// Returns the id and the epoch of the last leader that this server has seen replaced because it
+    /// crashed, hung or was cut off.
+    #[doc(hidden)]
+    pub fn failed_leader(&self) -> Option<(u16, u32)> {
+        self.cx.transitions.failed_leader()
+    }
+
     /// Whether the log is being repaired.
     pub fn is_repairing(&self) -> bool {
         self.role.repair().is_some()

@@ -109,12 +109,35 @@ struct Transition {
     cause: Cause,
 }
 
+impl Transition {
+    fn is_serving(&self) -> bool {
+        matches!(
+            self.to,
+            RoleStatus::Following { serving: true, .. }
+                | RoleStatus::Leading {
+                    established: true,
+                    ..
+                }
+        )
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Transitions {
     recent: VecDeque<Transition>,
     count: u64,
     /// Set when this server, as a follower, loses its leader to a failure.
     pub has_leader_failed: bool,
+    /// The leader that fell silent or whose link closed, until this server serves again.
+    lost_leader: Option<FailedLeader>,
+    failed_leader: Option<FailedLeader>,
+}
+
+/// A leader that was replaced without having stepped down.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct FailedLeader {
+    server: u16,
+    epoch: u32,
 }
 
 impl Transitions {
@@ -138,11 +161,39 @@ impl Transitions {
     }
 
     fn push(&mut self, transition: Transition) {
+        self.note_failed_leader(&transition);
         if self.recent.len() == TRANSITIONS_KEPT {
             self.recent.pop_front();
         }
         self.recent.push_back(transition);
         self.count += 1;
+    }
+
+    fn note_failed_leader(&mut self, next: &Transition) {
+        if let Cause::LeaderLinkClosed(server) | Cause::LeaderSilent { leader: server, .. } =
+            next.cause
+            && let Some(last) = self.recent.back().filter(|last| last.is_serving())
+        {
+            self.lost_leader = Some(FailedLeader {
+                server,
+                epoch: last.epoch,
+            });
+        }
+
+        // If the epoch still lasts, only this server had lost contact.
+        if next.is_serving() {
+            let replaced = self
+                .lost_leader
+                .take()
+                .filter(|lost| lost.epoch < next.epoch);
+            self.failed_leader = replaced.or(self.failed_leader);
+        }
+    }
+
+    /// Returns the id and the epoch of the last leader that this server has seen fail.
+    pub(super) fn failed_leader(&self) -> Option<(u16, u32)> {
+        self.failed_leader
+            .map(|failed| (failed.server, failed.epoch))
     }
 
     /// Logs the role changes after the first `logged`, and returns the total.

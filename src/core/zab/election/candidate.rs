@@ -213,17 +213,17 @@ impl CandidateState {
         self.campaign.supporters.insert(peer);
     }
 
+    pub(super) fn has_requested_votes(&self, epoch: u32) -> bool {
+        epoch == self.campaign.epoch && self.has_requested
+    }
+
     #[must_use]
     pub(super) fn on_vote_granted(
         &mut self,
         cx: &ZabContext,
         peer: u16,
-        epoch: u32,
         vote: EpochVote,
     ) -> Option<NextRole> {
-        if epoch != self.campaign.epoch || !self.has_requested {
-            return None;
-        }
         self.granted.insert(peer, vote);
         self.count_votes(cx)
     }

@@ -19,6 +19,7 @@ pub(super) use epoch_limit::EpochLimit;
 pub(super) use looking::{AwaitedSuccessor, LookingState};
 
 use super::context::ZabContext;
+use super::follower::FollowerState;
 use super::protocol::message::{EpochKind, PeerMessage};
 use super::role::ZabRole;
 use super::voting::restart::RestartBlock;
@@ -340,6 +341,15 @@ impl ZabRole {
         epoch: u32,
         vote: EpochVote,
     ) {
+        // A delayed vote describes the log as it was. Its sender may have acknowledged more since,
+        // which raised its watermark, so the disk would look rolled back.
+        if !self.expects_vote(cx, peer, epoch, &vote) {
+            if let ZabRole::Follower(_) = self {
+                FollowerState::reject_relay_request(cx, peer, epoch);
+            }
+            return;
+        }
+
         match (
             &mut *self,
             cx.watermarks.check_disk(&mut cx.outbox, peer, &vote),
@@ -347,16 +357,26 @@ impl ZabRole {
             // An old copy may still be needed for a unanimous vote. Otherwise it must not count,
             // because it lacks writes that it has acknowledged.
             (ZabRole::Candidate(candidate), DiskState::Current | DiskState::RolledBack) => {
-                let next = candidate.on_vote_granted(cx, peer, epoch, vote);
+                let next = candidate.on_vote_granted(cx, peer, vote);
                 self.change(cx, next);
             }
             (ZabRole::Leader(leader), DiskState::Current) => {
-                leader.on_sync_request(cx, peer, epoch, &vote)
+                leader.on_sync_request(cx, peer, &vote)
             }
             (ZabRole::Follower(follower), DiskState::Current) => {
-                follower.on_relay_request(cx, peer, epoch, &vote)
+                follower.observers.start_sync(cx, peer, &vote)
             }
             _ => {}
+        }
+    }
+
+    /// Whether the current role has a use for a granted `AckEpoch` of `epoch`.
+    fn expects_vote(&self, cx: &ZabContext, peer: u16, epoch: u32, vote: &EpochVote) -> bool {
+        match self {
+            ZabRole::Candidate(candidate) => candidate.has_requested_votes(epoch),
+            ZabRole::Leader(leader) => epoch == leader.epoch,
+            ZabRole::Follower(follower) => follower.accepts_relay_request(cx, peer, epoch, vote),
+            ZabRole::Looking(_) | ZabRole::Repairing(_) => false,
         }
     }
 }

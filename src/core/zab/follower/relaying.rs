@@ -145,18 +145,24 @@ impl FollowerState {
 
     // ---- a relay
 
-    /// Handles an observer's request to replicate from this server.
-    pub(crate) fn on_relay_request(
-        &mut self,
-        cx: &mut ZabContext,
+    /// Whether `vote` is an observer's request to replicate from this server, and can be granted.
+    pub(crate) fn accepts_relay_request(
+        &self,
+        cx: &ZabContext,
         peer: u16,
         epoch: u32,
         vote: &EpochVote,
-    ) {
+    ) -> bool {
         let may_be_vote = cx.requested_votes.contains(epoch, peer) && !mutant!(RelaysToLateVoter);
-        if epoch == self.epoch && self.relay.is_offered && !may_be_vote {
-            self.observers.start_sync(cx, peer, vote);
-        } else if cx.config.relays {
+        // The observer may have been promoted since it sent the request. The leader checks the
+        // disks of voters.
+        let is_outdated = cx.voters.is_voter(peer) && cx.watermarks.is_behind(peer, vote.last());
+
+        epoch == self.epoch && self.relay.is_offered && !may_be_vote && !is_outdated
+    }
+
+    pub(crate) fn reject_relay_request(cx: &mut ZabContext, peer: u16, epoch: u32) {
+        if cx.config.relays {
             cx.outbox
                 .send(peer, &PeerMessage::Feeds { epoch, on: false });
         }

@@ -368,17 +368,9 @@ impl LeaderState {
         }
     }
 
-    pub(super) fn on_sync_request(
-        &mut self,
-        cx: &mut ZabContext,
-        peer: u16,
-        epoch: u32,
-        vote: &EpochVote,
-    ) {
-        if epoch == self.epoch {
-            self.beat_wanted = true;
-            self.learners.start_sync(cx, peer, vote);
-        }
+    pub(super) fn on_sync_request(&mut self, cx: &mut ZabContext, peer: u16, vote: &EpochVote) {
+        self.beat_wanted = true;
+        self.learners.start_sync(cx, peer, vote);
     }
 
     /// Moves past a later epoch that the peer has promised, so that it can follow.

@@ -204,3 +204,71 @@ fn a_vote_is_persisted_before_it_is_sent_and_granted_once_per_epoch() {
     net.zab(1).receive(3, call(5), now_ms);
     assert_eq!(granted(net.zab(1).next_effect()), Some((3, false)));
 }
+
+/// Returns whether `server` tells `peer` that its disk is rolled back, on a vote of `epoch` from an
+/// empty log.
+fn reports_rollback(net: &mut ZabTestNet, server: u16, peer: u16, epoch: u32) -> bool {
+    let vote = PeerMessage::AckEpoch {
+        epoch,
+        attempt: 0,
+        granted: true,
+        member: true,
+        incarnation: net.zab(peer).cx.disk.id(),
+        promised: epoch,
+        table: vec![LogPosition::default()],
+    };
+    let now_ms = net.now_ms;
+    net.zab(server).receive(peer, vote, now_ms);
+
+    std::iter::from_fn(|| net.zab(server).next_effect()).any(|effect| match effect {
+        ZabEffect::Send { message, .. } => matches!(
+            PeerMessage::decode(&message.to_frame()[4..]),
+            Ok(PeerMessage::Seen { .. })
+        ),
+        _ => false,
+    })
+}
+
+#[test]
+fn a_delayed_vote_says_nothing_about_the_disk() {
+    let (mut net, leader, old_epoch, followers) = led(500);
+    let now_ms = net.now_ms;
+    net.zab(leader).renew_soon();
+    net.zab(leader).renew(now_ms);
+    net.wait(2000);
+    let (leader, epoch) = net.leader().unwrap();
+    let [voter, other] = followers[..] else {
+        unreachable!("there are two followers")
+    };
+    assert!(net.zab(other).cx.watermarks.is_behind(voter, Zxid::ZERO));
+
+    assert!(!reports_rollback(&mut net, leader, voter, old_epoch));
+    assert!(!reports_rollback(&mut net, other, voter, old_epoch));
+    // A vote for a rival of the leader has the current epoch.
+    assert!(!reports_rollback(&mut net, other, voter, epoch));
+    assert!(reports_rollback(&mut net, leader, voter, epoch));
+}
+
+#[test]
+fn only_a_leader_that_is_replaced_without_stepping_down_has_failed() {
+    let failed = |net: &mut ZabTestNet| -> BTreeSet<(u16, u32)> {
+        (1..=3)
+            .filter_map(|id| net.zab(id).failed_leader())
+            .collect()
+    };
+    let (mut net, first, _, followers) = led(500);
+
+    net.cut = BTreeSet::from([followers[0]]);
+    net.wait(2000);
+    net.cut.clear();
+    net.wait(2000);
+    assert!(net.zab(first).transfer_before_shutdown());
+    net.wait(2000);
+    let (second, epoch) = net.leader().unwrap();
+    assert_ne!(first, second);
+    assert_eq!(failed(&mut net), BTreeSet::new());
+
+    net.cut = BTreeSet::from([second]);
+    net.wait(5000);
+    assert_eq!(failed(&mut net), BTreeSet::from([(second, epoch)]));
+}
