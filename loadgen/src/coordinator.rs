@@ -262,7 +262,6 @@ impl WorkerPool {
         (hooks.on_step)(RunStep::Measured);
         // Querying the servers takes time, so it happens outside the measured phase.
         after.metrics = hooks.monitor.sample_with_metrics()?.metrics;
-        let (stall_from_ns, stall_ns) = self.shared.longest_stall();
         Ok(RunMeasurements {
             tally: Tally::new(self.servers),
             ledger: Ledger::default(),
@@ -273,10 +272,7 @@ impl WorkerPool {
             start,
             after,
             rows: Vec::new(),
-            stall: (
-                stall_from_ns.saturating_sub(from_ns) as f64 / 1e9,
-                Duration::from_nanos(stall_ns),
-            ),
+            stall: (0.0, Duration::ZERO),
             actions: actions.finish(),
             ended_early: hooks
                 .interrupted
@@ -391,6 +387,9 @@ impl WorkerPool {
             measured.tally.add(&outcome.tally);
             measured.ledger.add(outcome.ledger);
         }
+        // A stall can last into the drain.
+        let (stall_at_ns, stall_ns) = self.shared.longest_stall();
+        measured.stall = (stall_at_ns as f64 / 1e9, Duration::from_nanos(stall_ns));
         measured.rows = std::mem::take(&mut self.rows);
         if let Some(failure) = self.failure.take() {
             let text = failure.to_string();

@@ -89,7 +89,7 @@ impl SharedRunState {
         let is_paused = self.has_pauses.load(Ordering::Relaxed)
             && self.waiting_workers.load(Ordering::Relaxed) == 0;
         if !is_paused {
-            self.note_reply(to_ns);
+            self.note_silence(to_ns);
         }
         self.set(RunPhase::Drain);
         (self.from_ns.load(Ordering::Acquire).min(to_ns), to_ns)
@@ -97,17 +97,31 @@ impl SharedRunState {
 
     fn note_reply(&self, now_ns: u64) {
         let before = self.replied_ns.fetch_max(now_ns, Ordering::Relaxed);
-        let gap = now_ns.saturating_sub(before);
-        if gap > self.stall_ns.fetch_max(gap, Ordering::Relaxed) {
-            self.stall_from_ns.store(before, Ordering::Relaxed);
+        self.note_gap(before, now_ns);
+    }
+
+    /// Notes that no operation has completed until now.
+    fn note_silence(&self, now_ns: u64) {
+        self.note_gap(self.replied_ns.load(Ordering::Relaxed), now_ns);
+    }
+
+    /// A gap that begins within the measured phase counts in full, however late it ends.
+    fn note_gap(&self, from_ns: u64, now_ns: u64) {
+        let gap = now_ns.saturating_sub(from_ns);
+        if from_ns < self.to_ns.load(Ordering::Acquire)
+            && gap > self.stall_ns.fetch_max(gap, Ordering::Relaxed)
+        {
+            self.stall_from_ns.store(from_ns, Ordering::Relaxed);
         }
     }
 
-    /// Returns the start and length of the longest interval in which no worker completed an
+    /// Returns the start, within the measured phase, and the length of the longest interval in which no worker completed an
     /// operation.
     pub(crate) fn longest_stall(&self) -> (u64, u64) {
         (
-            self.stall_from_ns.load(Ordering::Relaxed),
+            self.stall_from_ns
+                .load(Ordering::Relaxed)
+                .saturating_sub(self.from_ns.load(Ordering::Acquire)),
             self.stall_ns.load(Ordering::Relaxed),
         )
     }
@@ -227,6 +241,8 @@ impl Meter {
                 self.tally.ticks.resize(tick + 1, 0);
             }
             self.tally.ticks[tick] += 1;
+        } else if now_ns >= self.to_ns {
+            self.shared.note_reply(now_ns);
         }
         let judged_ns = if self.open_loop {
             timing.due_ns
@@ -239,6 +255,11 @@ impl Meter {
                 .then(|| now_ns.saturating_sub(timing.begun_ns));
             self.tally.record(op, server, response_ns, service_ns);
         }
+    }
+
+    /// Notes that the worker still waits for an operation after the measured phase.
+    pub(crate) fn on_overdue(&self, now_ns: u64) {
+        self.shared.note_silence(now_ns);
     }
 
     /// Ends a pause of the workload, which is not a stall of the server.
@@ -327,6 +348,22 @@ mod tests {
     }
 
     #[test]
+    fn a_stall_that_outlasts_the_phase_counts_in_full() {
+        let (mut meter, shared) = meter(false);
+        for reply_ms in [1900, 2800] {
+            meter.done(Op::Get, 0, timing(1000, 1000), reply_ms * MS);
+        }
+        shared.end(3000 * MS);
+        meter.on_overdue(4000 * MS);
+        assert_eq!(shared.longest_stall(), (1800 * MS, 1200 * MS));
+
+        for reply_ms in [5800, 20_000] {
+            meter.done(Op::Get, 0, timing(2800, 2800), reply_ms * MS);
+        }
+        assert_eq!(shared.longest_stall(), (1800 * MS, 3000 * MS));
+    }
+
+    #[test]
     fn seconds_and_the_longest_stall_are_recorded() {
         let (mut meter, shared) = meter(false);
         meter.done(Op::Get, 0, timing(1000, 1000), 1100 * MS);
@@ -339,7 +376,7 @@ mod tests {
         assert_eq!(seconds, [(0, 2)]);
         meter.done(Op::Get, 0, timing(1000, 1000), 2500 * MS);
         assert_eq!(shared.end(9000 * MS), (1000 * MS, 3000 * MS));
-        assert_eq!(shared.longest_stall(), (1700 * MS, 800 * MS));
+        assert_eq!(shared.longest_stall(), (700 * MS, 800 * MS));
         meter.refresh(4000 * MS);
         assert_eq!(
             meter

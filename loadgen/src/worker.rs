@@ -349,6 +349,11 @@ impl<W: Workload> Worker<W> {
     }
 
     fn tick(&mut self, now_ns: u64) -> Result<(), WorkerError> {
+        let mut active = self.links.iter().take(self.active());
+        if self.run_phase == RunPhase::Drain && active.any(|link| link.running > 0) {
+            self.meter.on_overdue(now_ns);
+        }
+
         for index in 0..self.links.len() {
             if self.links[index].is_up()
                 && let Err(broken) = self.links[index]

@@ -240,6 +240,12 @@ fn over_time(body: &mut String, report: &Report) {
         points: series(|row| row.ops as f64),
     }];
     section(body, "Throughput over time", &chart(operations, COUNT));
+
+    let mut longest: Vec<(f64, f64)> = series(|row| row.max_us);
+    // The operations that end a stall after the last second are in no row.
+    if report.longest_stall_at_s + report.longest_stall_ms / 1000.0 >= report.rows.len() as f64 {
+        longest.push((report.seconds, report.longest_stall_ms * 1000.0));
+    }
     let latencies = vec![
         ChartSeries {
             name: "p50",
@@ -251,7 +257,7 @@ fn over_time(body: &mut String, report: &Report) {
         },
         ChartSeries {
             name: "max",
-            points: series(|row| row.max_us),
+            points: longest,
         },
     ];
     section(body, "Latency over time", &chart(latencies, LATENCY));
