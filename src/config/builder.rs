@@ -100,7 +100,7 @@ impl ConfigBuilder {
                 place,
                 key: key.into(),
                 value: value.into(),
-                allowed: setting.allowed(),
+                allowed: setting.allowed() + setting.field.kind().quoting_hint(given),
             });
         }
         if let (Some(ConfigLocation::Flag(variable)), ConfigLocation::Line { .. }) =

@@ -47,6 +47,22 @@ pub(crate) enum SettingKind {
     Secret { allowed: &'static str },
 }
 
+/// Follows the allowed values if TOML has a string in the place of a number or a boolean.
+pub(crate) const REMOVE_QUOTES: &str = "; remove the quotes";
+
+impl SettingKind {
+    /// Returns what to add to the allowed values if `given` has the wrong TOML type.
+    pub(crate) fn quoting_hint(self, given: &RawSettingValue<'_>) -> &'static str {
+        use RawSettingValue::{Boolean, Integer, String};
+        match (self, given) {
+            (Self::Number { .. }, String(text)) if parse_number(text).is_some() => REMOVE_QUOTES,
+            (Self::Switch, String("true" | "false")) => REMOVE_QUOTES,
+            (Self::Text { .. } | Self::Secret { .. }, Integer(_) | Boolean(_)) => ", in quotes",
+            _ => "",
+        }
+    }
+}
+
 /// What may be shown of a setting's value.
 #[derive(PartialEq)]
 pub(crate) struct SettingState {

@@ -3,7 +3,7 @@
 
 use crate::error::{ConfigError, ConfigLocation};
 use crate::spelling::nearest;
-use crate::toml_servers::{display_value, integer_in, missing};
+use crate::toml_servers::{display_value, integer_in, missing, quoting_hint};
 use falconer_core::shard::rates::{RateLimit, RateScope};
 use std::net::IpAddr;
 use toml::de::{DeTable, DeValue};
@@ -86,7 +86,7 @@ fn read_rate(
                     });
                 };
                 per_s[rate] = integer_in(value, &(1..PER_S_MAX + 1))
-                    .ok_or_else(|| bad(&format!("1 to {PER_S_MAX}")))?;
+                    .ok_or_else(|| bad(&format!("1 to {PER_S_MAX}{}", quoting_hint(value))))?;
             }
         }
     }

@@ -4,6 +4,7 @@
 use crate::ensemble::{ListedMember, ServerConfig};
 use crate::error::{ConfigError, ConfigLocation};
 use crate::spelling::nearest;
+use crate::syntax::REMOVE_QUOTES;
 use falconer_wire::members;
 use std::ops::Range;
 use toml::de::{DeTable, DeValue};
@@ -80,8 +81,14 @@ fn read_server(
             allowed: allowed.into(),
         };
         let number = |range: Range<u64>| {
-            integer_in(value, &range)
-                .ok_or_else(|| bad(&format!("{} to {}", range.start, range.end - 1)))
+            integer_in(value, &range).ok_or_else(|| {
+                bad(&format!(
+                    "{} to {}{}",
+                    range.start,
+                    range.end - 1,
+                    quoting_hint(value)
+                ))
+            })
         };
         match name {
             "id" => id = Some(number(0..u64::from(members::NO_SERVER))? as u16),
@@ -103,7 +110,7 @@ fn read_server(
             }
             "observer" => match value {
                 DeValue::Boolean(observer) => server.observer = *observer,
-                _ => return Err(bad("true or false")),
+                _ => return Err(bad(&format!("true or false{}", quoting_hint(value)))),
             },
             "weight" => server.weight = number(0..1 << 32)?,
             "group" => group = Some(number(0..1 << 32)?),
@@ -155,6 +162,16 @@ pub(crate) fn integer_in(value: &DeValue<'_>, range: &Range<u64>) -> Option<u64>
     let number =
         (digits.radix() == 10).then(|| digits.as_str().replace('_', "").parse().ok())??;
     range.contains(&number).then_some(number)
+}
+
+/// Returns what to add to the allowed values of a field that takes no string.
+pub(crate) fn quoting_hint(value: &DeValue<'_>) -> &'static str {
+    match value {
+        DeValue::String(text) if text.parse::<u64>().is_ok() || text.parse::<bool>().is_ok() => {
+            REMOVE_QUOTES
+        }
+        _ => "",
+    }
 }
 
 fn places(value: &DeValue<'_>) -> Option<Vec<members::MemberAddress>> {

@@ -57,7 +57,7 @@ fn errors_in_toml_are_reported() {
     let cases = [
         (
             "[client]\nport = \"2181\"\n",
-            "f.toml:2: client.port: bad value \"2181\", allowed: 0 to 65535",
+            "f.toml:2: client.port: bad value \"2181\", allowed: 0 to 65535; remove the quotes",
         ),
         (
             "[client]\nport = 0x10\n",
