@@ -74,6 +74,11 @@ static ALL: [DigestAlgorithm; 12] = [
 ];
 
 impl DigestAlgorithm {
+    #[doc(hidden)]
+    pub fn all() -> impl Iterator<Item = DigestAlgorithm> {
+        ALL.iter().copied()
+    }
+
     /// Looks up an algorithm by any of its Java names, ignoring case.
     pub fn named(name: &str) -> Option<DigestAlgorithm> {
         let name = if ["SHA", "SHA-1"]

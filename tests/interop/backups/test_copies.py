@@ -2,6 +2,7 @@
 
 import codecs
 import json
+import signal
 import subprocess
 
 import prerequisites
@@ -152,19 +153,66 @@ def test_a_restore_that_may_not_set_an_acl_changes_nothing(source, session, root
         ("{", "line 5"),
         ('{"path":"/b0"}', "twice"),
         ('{"path":"/z/orphan"}', "Node does not exist"),
-        ('{"path":"/z","acl":"world:anyone:r"}\n{"path":"/z/child"}', "Insufficient permission"),
-        ('{"path":"/z","acl":"world:anyone:cr","next_sequence":9}', "create and delete permissions"),
+        ('{"path":"/z","acl":"world:anyone:r"}\n{"path":"/z/child","acl":"unknown:scheme:r"}', "Acl is not valid"),
         ('{"path":"/z","acl":"unknown:scheme:r"}', "Acl is not valid"),
         ('{"path":"/z","next_sequence":2000000000}', "--large-counters"),
         (json.dumps({"path": "/z", "data": "x" * 2_000_000}), "jute.maxbuffer"),
     ],
-    ids=["syntax", "duplicate", "orphan", "permission", "counter-permission", "acl", "large-counter", "large-data"],
+    ids=["syntax", "duplicate", "orphan", "below-read-only", "acl", "large-counter", "large-data"],
 )
 def test_a_load_that_cannot_finish_writes_nothing(target, root, last, message):
     lines = ['{"path":"/"}', *(json.dumps({"path": f"/b{number}", "data": "x" * 600_000}) for number in range(3)), last]
     done = falconer("load", f"{root}/below", "--server", target.hosts, stdin="\n".join(lines).encode(), code=None)
     assert done.returncode in (1, 2) and message in done.stderr.decode()
     assert not wire.open_session(target.port).exists(root)
+
+
+def read_only_dump(child_bytes):
+    lines = [
+        {"path": "/", "acl": "world:anyone:r"},
+        {"path": "/a", "acl": "world:anyone:cr", "next_sequence": 9},
+        {"path": "/b", "acl": "world:anyone:r"},
+        *({"path": f"/b/{number}", "data": "x" * child_bytes} for number in range(3)),
+    ]
+    return "\n".join(map(json.dumps, lines)).encode()
+
+
+@pytest.mark.parametrize("child_bytes", [1, 600_000])
+def test_read_only_parents_are_loaded_and_copied(target, root, child_bytes):
+    falconer("load", f"{root}/loaded", "--server", target.hosts, stdin=read_only_dump(child_bytes))
+    falconer("cp", "-r", f"{root}/loaded", f"{root}/copy", "--server", target.hosts)
+    nodes = describe(wire.open_session(target.port), f"{root}/copy", types=False)
+    assert sorted(node.acl[0][0] for node in nodes.values()) == [1, 1, 5, 31, 31, 31]
+    assert all(len(node.acl) == 1 for node in nodes.values())
+    assert sorted(node.next_sequence for node in nodes.values()) == [0, 0, 0, 2, 3, 9]
+
+
+def test_read_only_parents_are_loaded_with_another_digest_algorithm(make_server):
+    server = make_server({"DigestAuthenticationProvider.digestAlg": "SHA3-256"}).start()
+    falconer("load", "/loaded", "--server", server.hosts, stdin=read_only_dump(1))
+    assert wire.open_session(server.port).exists("/loaded/b/2")
+
+
+def test_a_load_below_an_existing_read_only_node_writes_nothing(source, session, root):
+    session.create(root, acl=READ_ONLY)
+    done = falconer("load", f"{root}/loaded", "--server", source.hosts, stdin=read_only_dump(1), code=1)
+    assert b"Insufficient permission" in done.stderr and not session.children(root)[0]
+
+
+@pytest.mark.parametrize("interruption", [signal.SIGINT, signal.SIGKILL])
+def test_an_interrupted_load_leaves_no_parent_open(source, session, root, interruption):
+    # The counter keeps the command busy for minutes.
+    dump = read_only_dump(1) + b'\n{"path":"/c","acl":"world:anyone:r","next_sequence":9000000}'
+    with subprocess.Popen([servers.BINARY, "load", root, "--server", source.hosts], stdin=subprocess.PIPE) as load:
+        load.stdin.write(dump)
+        load.stdin.close()
+        wire.eventually(lambda: session.exists(f"{root}/c"))
+        load.send_signal(interruption)
+    assert load.returncode != 0
+    for parent in (root, f"{root}/b", f"{root}/c"):
+        assert session.code(wire.CREATE, wire.create_record(f"{parent}/intruder")) == wire.NO_AUTH
+    if interruption == signal.SIGINT:
+        assert describe(session, f"{root}/c").popitem()[1].acl == READ_ONLY
 
 
 def test_a_large_counter_can_be_skipped(source, session, root):

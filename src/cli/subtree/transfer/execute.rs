@@ -4,6 +4,7 @@
 //! Each write is conditional on the version that was read, so a concurrent change is never
 //! overwritten.
 
+use super::builder::Builder;
 use super::plan::{ChangePlan, RejectedChange, TXN_BYTES_MAX, encoded_bytes, set_acl};
 use super::sequence;
 use super::{SubtreeEntry, trial};
@@ -29,6 +30,28 @@ impl ChangePlan {
     /// with `in_steps`. A plan that takes several requests is tried first, so that a missing
     /// permission stops it before it changes anything.
     pub(crate) fn execute(
+        &mut self,
+        connection: &mut ClientConnection,
+        in_steps: bool,
+        progress: &mut NodeProgress,
+    ) -> Result<Option<RejectedChange>, CliError> {
+        let rejected = self.execute_as(connection, in_steps, progress)?;
+
+        // The ACL of a new parent may be what denies the permission.
+        let is_denied = rejected
+            .as_ref()
+            .is_some_and(|change| change.code == Code::NO_AUTH);
+        if is_denied
+            && progress.done() == 0
+            && let Some(builder) = Builder::for_plan(self, connection)
+        {
+            return builder.execute(self, in_steps, progress);
+        }
+        Ok(rejected)
+    }
+
+    /// Like [`Self::execute`], with only the identities of `connection`.
+    pub(super) fn execute_as(
         &self,
         connection: &mut ClientConnection,
         in_steps: bool,

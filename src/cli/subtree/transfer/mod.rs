@@ -1,6 +1,7 @@
 //! Reads and writes subtrees, with their data, ACLs, node types and sequence counters. Ephemeral
 //! nodes are skipped because they belong to a session.
 
+mod builder;
 pub(crate) mod dump;
 mod execute;
 pub(crate) mod plan;

@@ -17,7 +17,7 @@ use falconer_wire::request::Request;
 use std::collections::HashSet;
 
 /// A version that no node has.
-const WRONG_VERSION: i32 = i32::MIN;
+pub(super) const WRONG_VERSION: i32 = i32::MIN;
 
 /// Operations that stand in for the writes to one node.
 struct Trial<'p> {
