@@ -57,7 +57,7 @@ fn rebuild_flags() -> [Arg; 2] {
         flag(AFTER)
             .value_name("ZXID")
             .value_parser(epochs::parse_after)
-            .help("With --from-this-server: continue above this zxid, which clients have seen"),
+            .help("With --from-this-server: continue above this zxid (0x... or decimal), which clients have seen"),
     ]
 }
 

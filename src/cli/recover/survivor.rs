@@ -103,6 +103,7 @@ pub(crate) fn rebuild(
     );
     let acknowledged = found.missing().max(found.lost_writes(old));
     let mut report = summary(server, found, acknowledged, new);
+    report += &after_note(options.after);
     if !others.is_empty() {
         report += if options.supersedes {
             "A server with the old data will stop when it meets the new ensemble.\n"
@@ -112,6 +113,16 @@ pub(crate) fn rebuild(
         };
     }
     Ok(report + &next_steps(&install, &others, is_standby))
+}
+
+fn after_note(after: Zxid) -> String {
+    if after == Zxid::ZERO {
+        "If an earlier recovery or restore has left no files on this server, repeat this command \
+         with another directory and --after ZXID, the highest zxid that clients have seen.\n"
+            .into()
+    } else {
+        format!("The new ensemble continues above zxid {after}.\n")
+    }
 }
 
 /// Returns the id in the superblock, or else the one in `myid`.

@@ -12,10 +12,11 @@ use std::time::UNIX_EPOCH;
 /// Reaches a quarantine directory that has itself been moved aside.
 const SEARCH_DEPTH: u32 = 2;
 
+/// Servers print zxids in hex, and client libraries in decimal.
 pub(crate) fn parse_zxid(text: &str) -> Result<Zxid, &'static str> {
     text.strip_prefix("0x")
-        .and_then(|digits| Zxid::from_hex(digits).ok())
-        .ok_or("expected a zxid such as 0x100000005")
+        .map_or_else(|| text.parse().map(Zxid), Zxid::from_hex)
+        .map_err(|_| "expected a zxid such as 0x100000005 or 4294967301")
 }
 
 pub(crate) fn wall_ms() -> i64 {
