@@ -13,13 +13,16 @@ fn main() -> ExitCode {
     falconer_cli::set_commit(env!("FALCONER_BUILD_COMMIT"));
     let arguments = Arguments::read();
     let rebuild_options = arguments.rebuild_options();
+    let ensemble_profile = arguments.ensemble_profile();
     match arguments.into_command() {
         Command::Backup(command) => cli::backup(&command).into(),
         Command::Certs(arguments) => cli::certs(&arguments).into(),
         Command::Client(command) => cli::run(&command).into(),
         Command::Digest(arguments) => cli::digest(&arguments).into(),
         Command::Doctor(arguments) => cli::doctor(&arguments).into(),
-        Command::Ensemble(arguments) => cli::ensemble(&arguments).into(),
+        Command::Ensemble(arguments) => {
+            falconer_cli::ensemble_with(&arguments, ensemble_profile).into()
+        }
         Command::Export(arguments) => cli::export(&arguments).into(),
         Command::Import(arguments) => cli::import(&arguments).into(),
         Command::Mirror(arguments) => cli::mirror(&arguments).into(),

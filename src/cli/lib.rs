@@ -38,6 +38,8 @@ pub use client::Client;
 pub use connection::{ConsumerError, FeedConsumer, FeedOptions};
 pub use digest::{Digest, run as digest};
 pub use doctor::{Doctor, run as doctor};
+#[doc(hidden)]
+pub use ensemble::ensemble_with;
 pub use ensemble::{Ensemble, run as ensemble};
 pub use export::{Export, run as export};
 pub use falconer_client::blocking::error::Exit;
@@ -91,6 +93,8 @@ pub struct Arguments {
     settings: ServeFlags,
     #[arg(skip)]
     rebuild_options: RebuildOptions,
+    #[arg(skip)]
+    ensemble_profile: Option<String>,
 }
 
 impl Arguments {
@@ -116,6 +120,7 @@ impl Arguments {
             });
         Arguments {
             rebuild_options: RebuildOptions::of(&matches),
+            ensemble_profile: ensemble::profile_of(&matches),
             ..Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
         }
     }
@@ -124,6 +129,12 @@ impl Arguments {
     #[doc(hidden)]
     pub fn rebuild_options(&self) -> RebuildOptions {
         self.rebuild_options
+    }
+
+    /// Returns the flag of `ensemble` that [`Ensemble`] lacks.
+    #[doc(hidden)]
+    pub fn ensemble_profile(&self) -> Option<String> {
+        self.ensemble_profile.clone()
     }
 
     /// Returns the command to run. The default is `serve`.

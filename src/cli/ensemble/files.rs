@@ -25,17 +25,22 @@ pub(crate) struct LocalServer {
     pub client_port: u16,
     pub peer_port: u16,
     pub directory: PathBuf,
+    profile: Option<String>,
 }
 
 impl LocalServer {
     /// Returns the arguments that start this server.
     pub(crate) fn arguments(&self) -> Vec<PathBuf> {
-        vec![
+        let mut words = vec![
             "serve".into(),
             self.file(),
             "--data-dir".into(),
             self.directory.join("data"),
-        ]
+        ];
+        if let Some(profile) = &self.profile {
+            words.extend(["--profile".into(), profile.into()]);
+        }
+        words
     }
 
     /// Returns the command that starts this server, for display.
@@ -62,6 +67,8 @@ pub(crate) struct LocalEnsemblePlan {
     shards: u16,
     /// Certificate directory; `None` disables TLS.
     certs: Option<PathBuf>,
+    /// Applies to this run only, so it is not written to the files.
+    profile: Option<String>,
 }
 
 impl LocalEnsemblePlan {
@@ -92,7 +99,12 @@ impl LocalEnsemblePlan {
             base_port,
             shards,
             certs: certs.transpose()?,
+            profile: None,
         })
+    }
+
+    pub(crate) fn with_profile(self, profile: Option<String>) -> LocalEnsemblePlan {
+        LocalEnsemblePlan { profile, ..self }
     }
 
     /// Returns the servers under `root`, writing their files first if they do not exist.
@@ -130,6 +142,7 @@ impl LocalEnsemblePlan {
         for (id, mut member) in (1..).zip(self.members(root)) {
             let sources = ConfigSources {
                 file: Some(member.file()),
+                profile: self.profile.clone(),
                 ..ConfigSources::default()
             };
             let config = config::load(&sources)
@@ -180,6 +193,7 @@ impl LocalEnsemblePlan {
             client_port: self.base_port + id - 1,
             peer_port: self.base_port + PEER_PORTS + id - 1,
             directory: root.join(id.to_string()),
+            profile: self.profile.clone(),
         };
         (1..=self.servers + self.observers).map(member).collect()
     }

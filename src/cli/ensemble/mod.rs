@@ -8,7 +8,7 @@ mod files;
 
 use crate::Exit;
 use crate::ensemble::files::{LocalEnsemblePlan, LocalServer};
-use clap::Args;
+use clap::{Arg, ArgMatches, Args};
 use falconer_runtime::logging::stderr_line;
 use falconer_runtime::{die_with_parent, send_signal};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -27,6 +27,7 @@ const READY_MARKER: &str = "serving clients on ";
 
 /// Arguments of `falconer ensemble`.
 #[derive(Args, Debug)]
+#[command(arg = profile_flag())]
 pub struct Ensemble {
     /// Number of voting servers.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=15))]
@@ -50,8 +51,31 @@ pub struct Ensemble {
     pub shards: u16,
 }
 
+const PROFILE: &str = "profile";
+
+/// Programs construct [`Ensemble`], so it cannot have a field for this flag.
+fn profile_flag() -> Arg {
+    Arg::new(PROFILE).long(PROFILE).value_name("NAME").help(
+        "Settings profile of all servers: default, throughput, latency, small, paranoid, or a TOML file",
+    )
+}
+
+/// `program` holds the whole command line.
+pub(crate) fn profile_of(program: &ArgMatches) -> Option<String> {
+    program
+        .subcommand_matches("ensemble")?
+        .get_one(PROFILE)
+        .cloned()
+}
+
 /// Runs the ensemble until it is stopped or the last server exits.
 pub fn run(arguments: &Ensemble) -> Exit {
+    ensemble_with(arguments, None)
+}
+
+/// Like [`run`], with the flag that [`Ensemble`] lacks.
+#[doc(hidden)]
+pub fn ensemble_with(arguments: &Ensemble, profile: Option<String>) -> Exit {
     let Ensemble {
         servers,
         observers,
@@ -66,7 +90,8 @@ pub fn run(arguments: &Ensemble) -> Exit {
         shards,
         arguments.certs.as_deref(),
     );
-    let members = match plan.and_then(|plan| plan.write(&arguments.data_dir)) {
+    let members = match plan.and_then(|plan| plan.with_profile(profile).write(&arguments.data_dir))
+    {
         Ok(members) => members,
         Err(what) => {
             stderr_line!("{what}");

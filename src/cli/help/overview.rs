@@ -92,6 +92,7 @@ pub(crate) fn definition() -> Command {
         }
         text += "\n";
     }
+    text += "To benchmark a server, use the separate program falconer-loadgen.\n\n";
     let usage = "{about-with-newline}\n{usage-heading} {usage}\n\nWithout a command: serve.\n\n";
     program.help_template(format!(
         "{usage}{text}{header}Options, most of them for serve:{header:#}\n{{options}}"
