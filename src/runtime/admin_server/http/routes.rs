@@ -21,6 +21,8 @@ use std::sync::Arc;
 const GET: MethodFilter = MethodFilter::GET.or(MethodFilter::HEAD);
 /// Like ZooKeeper's AdminServer, the routes outside `/api` treat POST as GET.
 const GET_OR_POST: MethodFilter = GET.or(MethodFilter::POST);
+/// A load balancer that probes with OPTIONS must get the true state, too.
+const PROBE: MethodFilter = GET_OR_POST.or(MethodFilter::OPTIONS);
 const POST_OR_PUT: MethodFilter = MethodFilter::POST.or(MethodFilter::PUT);
 
 const LIVENESS_PATH: &str = "/livez";
@@ -28,11 +30,11 @@ const LIVENESS_PATH: &str = "/livez";
 /// The routes other than AdminServer commands.
 fn routes() -> Vec<Route> {
     let mut routes = vec![
-        route(GET_OR_POST, LIVENESS_PATH, Right::Probe, |call| {
+        route(PROBE, LIVENESS_PATH, Right::Probe, |call| {
             pages::page(call, Page::Live)
         }),
-        route(GET_OR_POST, "/readyz", Right::Probe, pages::ready),
-        route(GET_OR_POST, "/ready", Right::Probe, pages::keeper_ready),
+        route(PROBE, "/readyz", Right::Probe, pages::ready),
+        route(PROBE, "/ready", Right::Probe, pages::keeper_ready),
         route(GET_OR_POST, "/metrics", Right::Metrics, |call| {
             pages::page(call, Page::Metrics)
         }),
@@ -240,9 +242,17 @@ pub(super) fn router(state: &Arc<HttpState>, is_admin: bool) -> Router {
                 });
         let state = state.clone();
         let fallback = move |request: Request| unmatched(state, is_admin, request);
+        let unknown_path = fallback.clone();
+        let other_method = move |request: Request| async move {
+            // HAProxy's health checks use OPTIONS. Browsers do too, and get no CORS header.
+            if request.method() == Method::OPTIONS && !is_api(&request) {
+                return HttpResponse::text(200, "").into_response();
+            }
+            fallback(request).await
+        };
         router
-            .method_not_allowed_fallback(fallback.clone())
-            .fallback(fallback)
+            .method_not_allowed_fallback(other_method)
+            .fallback(unknown_path)
     };
     let mut routes = routes();
     if !is_admin {
@@ -271,8 +281,12 @@ pub(super) fn router(state: &Arc<HttpState>, is_admin: bool) -> Router {
     build(&base, command_routes()).fallback_service(build("", routes))
 }
 
+fn is_api(request: &Request) -> bool {
+    request.uri().path().starts_with("/api/")
+}
+
 async fn unmatched(state: Arc<HttpState>, is_admin: bool, request: Request) -> Response {
-    let is_api = request.uri().path().starts_with("/api/");
+    let is_api = is_api(&request);
     match *request.method() {
         Method::GET | Method::HEAD => web::not_found().into_response(),
         _ if is_api && is_admin => {
@@ -302,6 +316,7 @@ mod tests {
         let named = [
             (GET, "GET"),
             (GET_OR_POST, "GET"),
+            (PROBE, "GET"),
             (MethodFilter::PUT, "PUT"),
             (MethodFilter::DELETE, "DELETE"),
         ];
