@@ -71,8 +71,14 @@ pub(super) fn sessions(stats: &ServerStats) -> Lines {
     };
     let expiry: BTreeMap<i64, i64> = lists.session_expiries.iter().copied().collect();
     let with_session = stats.connections.iter().filter_map(|connection| {
-        let session = connection.session.as_ref()?.id;
-        Some((*expiry.get(&session)?, text(&connection.peer, session)))
+        let session = connection.session.as_ref()?;
+        // Only the leader knows when a global session expires.
+        let at_ms = expiry.get(&session.id).copied().unwrap_or_else(|| {
+            let responded_ms =
+                stats.now_ms - stats.uptime_ms as i64 + session.last_response_ms as i64;
+            responded_ms.max(session.established_ms) + i64::from(session.timeout_ms)
+        });
+        Some((at_ms, text(&connection.peer, session.id)))
     });
     let without = lists
         .sessionless
