@@ -4,6 +4,8 @@
 //! Nothing here takes a lock, does I/O or reads a clock.
 
 pub mod api;
+#[doc(hidden)]
+pub mod certificate;
 pub mod changes;
 pub mod commands;
 pub mod compat;
@@ -11,6 +13,8 @@ pub mod date;
 pub mod dump;
 #[doc(hidden)]
 pub mod escape;
+#[doc(hidden)]
+pub mod failures;
 #[doc(hidden)]
 pub mod feed_events;
 pub mod findings;
@@ -44,6 +48,8 @@ pub mod threads;
 pub mod top;
 pub mod web;
 mod windows;
+#[doc(hidden)]
+pub mod write_path;
 
 pub use falconer_core::timing::Latency;
 pub use stats::{

@@ -2,7 +2,7 @@
 //! it.
 
 use super::findings::sites;
-use super::findings::{Finding, SurveyedServer, findings, verdict};
+use super::findings::{Finding, SurveyedServer, findings_over, verdict};
 use super::membership::ListedServer;
 use super::severity::Severity;
 use super::status::ServerStatus;
@@ -14,6 +14,10 @@ pub struct EnsembleReport {
     pub servers: Vec<SurveyedServer>,
     /// The reported membership. Empty for a standalone server and for Apache ZooKeeper.
     pub listed: Vec<ListedServer>,
+    /// The time between the first query and the last response.
+    pub span_ms: u64,
+    /// The servers that have responded at their client port, but not over a peer link.
+    pub silent_on_link: Vec<u16>,
 }
 
 impl EnsembleReport {
@@ -26,7 +30,12 @@ impl EnsembleReport {
 
     /// Returns all findings, most severe first.
     pub fn findings(&self) -> Vec<Finding> {
-        let mut found = findings(&self.servers, &self.listed);
+        let mut found = findings_over(&self.servers, &self.listed, self.span_ms);
+        found.extend(self.silent_on_link.iter().map(|id| Finding {
+            severity: Severity::Warning,
+            what: format!("Server {id} responds to clients, but not in time over its peer link."),
+            advice: "The link is saturated or interrupted, or the machine is overloaded.".into(),
+        }));
         if let Some(lag) = sites::standby(&self.servers, &self.listed) {
             found.insert(
                 found.partition_point(|finding| finding.severity == Severity::Broken),

@@ -2,12 +2,15 @@
 //! request, and the other modules format it.
 
 use super::api::NodeWatchers;
+use super::certificate::CertificateLife;
+use super::failures::{LeaderFailure, PeerRestart};
 use super::integrity::IntegrityStatus;
 use super::obstacles::Obstacles;
 use super::refusals::Refusals;
 use super::threads::ThreadLoads;
 use super::top::{NamespaceTraffic, OTHER_NAMESPACES, Top};
 use super::windows::{HistoryPoint, LatencyTotals, LatencyWindows};
+use super::write_path::WritePath;
 use falconer_config::reported::ReportedSettings;
 use falconer_config::thread_names::shard_name;
 use falconer_core::sequencer::PendingListChange;
@@ -25,6 +28,9 @@ pub const VERSION: &str = concat!(
     ", built on ",
     env!("FALCONER_BUILD_DATE")
 );
+
+pub(crate) const NO_LEASE: &str =
+    "its lease has run out, because no quorum has confirmed the leader for 5 s";
 
 /// The server's role as reported to clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -150,6 +156,9 @@ pub struct ServerStats {
     pub internal_sessions: BTreeSet<i64>,
     pub symptoms: Symptoms,
     pub snapshots_failed: u64,
+    pub started_unix_s: u64,
+    /// `io_uring` or `epoll`.
+    pub io_backend: &'static str,
     pub problems: ProblemCounts,
 }
 
@@ -159,6 +168,13 @@ pub struct ServerStats {
 pub struct Symptoms {
     pub recent_refusals: Refusals,
     pub memory_pressure: MemoryPressure,
+    pub certificate_life: Option<CertificateLife>,
+    /// The server has a leader, but no recent confirmation that a quorum still follows it.
+    pub lacks_lease: bool,
+    pub leader_failures: Vec<LeaderFailure>,
+    /// On a leader, the restarts of other servers while it has led.
+    pub peer_restarts: Vec<PeerRestart>,
+    pub write_path: WritePath,
     /// The age of the oldest log write in flight.
     pub log_wait_ms: u64,
     /// The time since the slowest event loop last ran.
@@ -228,6 +244,9 @@ impl ServerStats {
         }
         if self.serves_all() {
             return None;
+        }
+        if self.symptoms.lacks_lease {
+            return Some(NO_LEASE.into());
         }
         let rest = if self.mode == ServerMode::ReadOnly {
             ", serving only read-only clients"
@@ -400,6 +419,10 @@ impl ResourceStats {
             threads,
             ..ResourceStats::default()
         }
+    }
+
+    pub fn threads(&self) -> &ThreadLoads {
+        &self.threads
     }
 
     /// Returns how busy a shard is; 0 if that is unknown.

@@ -7,10 +7,11 @@
 pub use super::stats::{AdminListener, DiskUsage, ListChangeStatus, MemoryUsage};
 pub use super::windows::RecentStats;
 
+use super::certificate::CertificateLife;
 use super::integrity::IntegrityStatus;
 use super::obstacles::{Obstacles, startup_progress};
 use super::stats::{
-    CertificateStatus, Learner, MemoryParts, ServerMode, ServerStats, Symptoms, VERSION,
+    CertificateStatus, Learner, MemoryParts, NO_LEASE, ServerMode, ServerStats, Symptoms, VERSION,
 };
 use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
@@ -94,6 +95,8 @@ pub struct ServerStatus {
     pub obstacles: Option<Obstacles>,
     /// The linked peers that no longer share a secret with this server.
     pub secret_differs_from: Vec<u16>,
+    /// `io_uring` or `epoll`; empty for releases up to 0.6.0.
+    pub io_backend: String,
     #[serde(flatten)]
     pub symptoms: Symptoms,
 }
@@ -140,7 +143,13 @@ impl ServerStatus {
             serving: stats.serving,
             mode: stats.mode.name().into(),
             state: replication.state.into(),
-            obstacle: stats.loading_text.clone().unwrap_or(replication.obstacle),
+            obstacle: match &stats.loading_text {
+                Some(progress) => progress.clone(),
+                None if stats.symptoms.lacks_lease && replication.obstacle.is_empty() => {
+                    NO_LEASE.into()
+                }
+                None => replication.obstacle,
+            },
             epoch: replication.epoch,
             leader: replication.leader,
             leads_for_ms: replication.leads_for_ms,
@@ -199,6 +208,7 @@ impl ServerStatus {
                 ..replication.obstacles
             }),
             secret_differs_from: replication.secret_differs_from,
+            io_backend: stats.io_backend.into(),
             symptoms: stats.symptoms.clone(),
         }
     }
@@ -208,6 +218,12 @@ impl ServerStatus {
         self.obstacles
             .clone()
             .unwrap_or_else(|| Obstacles::from_released_text(&self.obstacle))
+    }
+
+    /// Returns the certificate that needs renewal most, for a server of any release.
+    pub(crate) fn certificate_life(&self) -> Option<CertificateLife> {
+        let in_days = || Some(CertificateLife::of_days(self.certificate?.days_left));
+        self.symptoms.certificate_life.or_else(in_days)
     }
 
     /// Parses a ZooKeeper server's response to `srvr`. Returns `None` if it lacks a version or

@@ -15,9 +15,10 @@ use falconer_runtime::admin::report::EnsembleReport;
 use falconer_runtime::admin::status::{DiskUsage, LearnerStatus, ServerStatus};
 use falconer_runtime::admin::stop_check::{SURVEY_PAUSE, StopCheck};
 use falconer_runtime::logging::{Escaped, stderr_line};
-use falconer_runtime::survey::{self, SurveyOptions};
+use falconer_runtime::survey::{self, BUSY_TIMEOUT, SurveyOptions};
 use falconer_wire::members::decode_optional_id;
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
@@ -51,7 +52,7 @@ pub struct StatusCommand {
     /// Only check whether the servers in --server are ready, and exit with 1 if not.
     #[arg(long, conflicts_with_all = ["json", "can_stop"])]
     ready: bool,
-    /// How long to wait for each server, such as 2s. Default: 450ms, plus a few round trips.
+    /// How long to wait for each server, such as 2s. Default: 450ms, and 3s more for a server that may only be busy.
     #[arg(long, value_name = "DURATION", value_parser = crate::duration::parse_duration)]
     timeout: Option<Duration>,
     #[command(flatten)]
@@ -72,13 +73,21 @@ pub fn run(arguments: &StatusCommand) -> Exit {
         patience: arguments.timeout.unwrap_or(STATUS_TIMEOUT).min(TIMEOUT_MAX),
         tls,
     };
+    let patient = SurveyOptions {
+        patience: arguments.timeout.unwrap_or(BUSY_TIMEOUT).min(TIMEOUT_MAX),
+        ..options.clone()
+    };
     if let Some(id) = arguments.can_stop {
-        return can_stop(id, &addresses, &options);
+        return can_stop(id, &addresses, &options, &patient);
     }
     if arguments.ready {
-        return ready(&addresses, &options);
+        return ready(&addresses, &patient);
     }
-    let mut found = survey::survey(&addresses, &options);
+
+    let mut found = match arguments.timeout {
+        Some(_) => survey::survey(&addresses, &options),
+        None => survey::survey_patiently(&addresses, &options),
+    };
     std::thread::scope(|scope| {
         for seen in found
             .servers
@@ -122,10 +131,16 @@ pub fn run(arguments: &StatusCommand) -> Exit {
     )
 }
 
-fn can_stop(id: Option<u16>, addresses: &[String], options: &SurveyOptions) -> Exit {
+/// A refusal that a busy server may have caused is checked again with the `patient` options.
+fn can_stop(
+    id: Option<u16>,
+    addresses: &[String],
+    options: &SurveyOptions,
+    patient: &SurveyOptions,
+) -> Exit {
     let id = match (id, addresses) {
         (Some(id), _) => Ok(id),
-        (None, [address]) => survey::status(address, options)
+        (None, [address]) => survey::status(address, patient)
             .map(|status| status.id)
             .map_err(|error| {
                 format!(
@@ -143,12 +158,16 @@ fn can_stop(id: Option<u16>, addresses: &[String], options: &SurveyOptions) -> E
     };
     let check = |id| {
         let mut check = StopCheck::default();
+        let mut options = options;
         loop {
             let found = survey::survey(addresses, options);
-            if let Some(answer) = check.on_survey(&found, id, Instant::now()) {
-                return answer;
+            let may_wait =
+                options.patience < patient.patience && !survey::maybe_busy(&found).is_empty();
+            match check.on_survey(&found, id, Instant::now()) {
+                Some(Err(_)) if may_wait => options = patient,
+                Some(answer) => return answer,
+                None => std::thread::sleep(SURVEY_PAUSE),
             }
-            std::thread::sleep(SURVEY_PAUSE);
         }
     };
     match id.and_then(check) {
@@ -248,11 +267,20 @@ fn page(report: &EnsembleReport, wrong: &[Finding], colours: bool, width: LineWi
         } = status;
         let nodes = counted(*nodes, "node");
         let sessions = counted(*sessions, "session");
+        let backends: BTreeSet<&str> = servers
+            .iter()
+            .filter_map(|seen| Some(seen.status.as_ref()?.io_backend.as_str()))
+            .filter(|name| !name.is_empty())
+            .collect();
+        let backends = match Vec::from_iter(backends).join(" and ") {
+            names if names.is_empty() => names,
+            names => format!(", using {names}"),
+        };
         let sums = if is_from_srvr(status) {
             format!("{nodes}, zxid {zxid:#x}, version {version}")
         } else {
             format!(
-                "{nodes} with {}, {sessions}, zxid {zxid:#x}, version {version}",
+                "{nodes} with {}, {sessions}, zxid {zxid:#x}{backends}, version {version}",
                 bytes(*data_bytes)
             )
         };
@@ -385,9 +413,11 @@ fn row(
         } else {
             none()
         },
-        status
-            .certificate
-            .map_or_else(none, |certificate| counted(certificate.days_left, "day")),
+        match (status.symptoms.certificate_life, status.certificate) {
+            (Some(life), _) => life.time_left(),
+            (None, Some(certificate)) => counted(certificate.days_left, "day"),
+            (None, None) => none(),
+        },
         if status.uptime_ms > 0 {
             span(status.uptime_ms)
         } else {

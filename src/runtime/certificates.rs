@@ -6,7 +6,7 @@
 //! previous ones stay in use, and the log and `mntr` report it.
 
 use crate::config::{Settings, TlsSettings};
-use crate::control::{CoreMessage, ServerShared};
+use crate::control::{CertificateUse, CoreMessage, ServerShared};
 use crate::peer::links::{PeerCredentials, SharedPeerCredentials};
 use falconer_auth::tls::TlsAcceptor;
 use rustls::ClientConfig;
@@ -226,7 +226,9 @@ fn for_clients(
                  accepted"
             );
         }
-        server.certificates.expires_unix_s[0].store(acceptor.expires_unix_s, Ordering::Relaxed);
+        server
+            .certificates
+            .set(CertificateUse::Clients, acceptor.terms());
         server.post_all(|| CoreMessage::Certificates(acceptor.clone()));
         if !config.client.plaintext {
             // Without a trust store there is no client configuration, and other servers cannot be
@@ -256,7 +258,9 @@ fn for_https(
     let apply = move |files: &_, load| {
         let acceptor = tls.acceptor(files).map_err(|error| error.to_string())?;
         check_fitness(acceptor.validity_problem(now_unix_s()), load)?;
-        server.certificates.expires_unix_s[2].store(acceptor.expires_unix_s, Ordering::Relaxed);
+        server
+            .certificates
+            .set(CertificateUse::Https, acceptor.terms());
         http.https.send_replace(Some(acceptor));
         Ok(())
     };
@@ -280,8 +284,8 @@ fn for_links(
                 .and_then(|tls| tls.validity_problem(now_unix_s())),
             load,
         )?;
-        let expires_unix_s = credentials.tls.as_ref().and_then(|tls| tls.expires_unix_s);
-        server.certificates.expires_unix_s[1].store(expires_unix_s.unwrap_or(0), Ordering::Relaxed);
+        let chain = credentials.tls.as_ref().map_or(&[][..], |tls| tls.terms());
+        server.certificates.set(CertificateUse::Peers, chain);
         current.set(credentials);
         current.set_fingerprints(files);
         Ok(())

@@ -22,7 +22,7 @@ use crate::thread_load::ThreadMonitor;
 use crate::tls_layer::PortTransport;
 use falconer_auth::gssapi;
 use falconer_auth::kerberos::{KerberosExchange, KerberosStep};
-use falconer_auth::tls::TlsAcceptor;
+use falconer_auth::tls::{CertificateTerm, TlsAcceptor};
 use falconer_core::conn_id::ConnId;
 use falconer_core::feed::{ArchiveReply, FeedHub};
 use falconer_core::handoff::lease::ServerLease;
@@ -48,7 +48,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{OwnedFd, RawFd};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::oneshot;
@@ -207,6 +207,8 @@ pub(crate) struct CoreReport {
     /// The age of the oldest log write in flight.
     pub log_wait_ms: u64,
     pub snapshots_failed: u64,
+    /// See `Zab::failed_leader`.
+    pub failed_leader: Option<(u16, u32)>,
     pub quota_refusals: BTreeMap<String, u64>,
     /// Addresses of the connected peers.
     pub linked: Vec<IpAddr>,
@@ -458,21 +460,27 @@ impl ServerShared {
 /// Certificate status for monitoring.
 #[derive(Default)]
 pub(crate) struct CertificateState {
-    /// Expiry of the certificates for clients, for peers and for HTTPS, in Unix seconds; 0 if
-    /// there is none.
-    pub(crate) expires_unix_s: [AtomicI64; 3],
+    /// The chains of the certificates for clients, for peers and for HTTPS.
+    chains: Mutex<[Vec<CertificateTerm>; 3]>,
     /// True if files have changed and are unusable.
     pub is_stale: AtomicBool,
 }
 
+#[derive(Clone, Copy)]
+pub(crate) enum CertificateUse {
+    Clients,
+    Peers,
+    Https,
+}
+
 impl CertificateState {
-    /// Returns the earliest expiry among the server's certificates, or `None` if it has none.
-    pub(crate) fn expires_unix_s(&self) -> Option<i64> {
-        self.expires_unix_s
-            .iter()
-            .map(|at| at.load(Ordering::Relaxed))
-            .filter(|at| *at != 0)
-            .min()
+    pub(crate) fn set(&self, used_for: CertificateUse, chain: &[CertificateTerm]) {
+        self.chains.lock().expect("lock poisoned")[used_for as usize] = chain.into();
+    }
+
+    /// Returns the terms of all certificates and issuers.
+    pub(crate) fn terms(&self) -> Vec<CertificateTerm> {
+        self.chains.lock().expect("lock poisoned").concat()
     }
 }
 

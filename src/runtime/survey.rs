@@ -29,6 +29,10 @@ const TLS_ALERT: &str = "\x15\x03";
 /// peers.
 const ROUND_TRIPS: u32 = 4;
 
+/// The timeout for a server that may be busy. Its admin thread has a low priority.
+#[doc(hidden)]
+pub const BUSY_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// How long the other members wait to be queried while a named server does not respond.
 const STRAGGLER_WAIT: Duration = Duration::from_millis(100);
 /// The time that a query gets even if earlier ones have used up the timeout.
@@ -59,7 +63,7 @@ impl SurveyOptions {
     }
 }
 
-type PeerStatuses = BTreeMap<u16, PeerResponse<ServerStatus>>;
+pub(crate) type PeerStatuses = BTreeMap<u16, PeerResponse<ServerStatus>>;
 
 /// Queries the servers at `addresses`, and then the other members that they report.
 pub fn survey(addresses: &[String], options: &SurveyOptions) -> EnsembleReport {
@@ -84,10 +88,70 @@ pub fn survey(addresses: &[String], options: &SurveyOptions) -> EnsembleReport {
             if has_news || report.listed.is_empty() {
                 let known = responses.values().cloned().collect();
                 report = complete(known, &options.remaining_since(start));
+                report.span_ms = start.elapsed().as_millis() as u64;
             }
         }
         report
     })
+}
+
+/// Like [`survey`], but gives a server that may only be busy a second chance of [`BUSY_TIMEOUT`].
+#[doc(hidden)]
+pub fn survey_patiently(addresses: &[String], options: &SurveyOptions) -> EnsembleReport {
+    let first = survey(addresses, options);
+    let busy = maybe_busy(&first);
+    if busy.is_empty() {
+        return first;
+    }
+
+    let options = &SurveyOptions {
+        patience: BUSY_TIMEOUT,
+        tls: options.tls.clone(),
+    };
+    let start = Instant::now();
+    let (mut second, at_client_ports) = thread::scope(|scope| {
+        let direct =
+            scope.spawn(|| in_parallel(busy, |seen| ask(seen.id, seen.address.clone(), options)));
+        (
+            survey(addresses, options),
+            direct.join().expect("status requests do not panic"),
+        )
+    });
+
+    for direct in at_client_ports
+        .into_iter()
+        .filter(|seen| seen.status.is_some())
+    {
+        let is_same = |seen: &&mut SurveyedServer| seen.id == direct.id && has_timed_out(seen);
+        if let Some(seen) = second.servers.iter_mut().find(is_same) {
+            second.silent_on_link.push(direct.id);
+            *seen = direct;
+        }
+    }
+    second.span_ms = start.elapsed().as_millis() as u64;
+    second
+}
+
+/// Returns the servers that have timed out, except those to which the others have lost their links.
+#[doc(hidden)]
+pub fn maybe_busy(report: &EnsembleReport) -> Vec<&SurveyedServer> {
+    let statuses = || {
+        report
+            .servers
+            .iter()
+            .filter_map(|seen| seen.status.as_ref())
+    };
+    let link_lists = || statuses().filter_map(|status| status.links.as_ref());
+    let is_lost =
+        |id| link_lists().next().is_some() && link_lists().all(|links| !links.contains(&id));
+    let servers = report.servers.iter();
+    servers
+        .filter(|seen| has_timed_out(seen) && !is_lost(seen.id))
+        .collect()
+}
+
+fn has_timed_out(seen: &SurveyedServer) -> bool {
+    seen.error == Some(SurveyError::TimedOut)
 }
 
 /// Queries the members that are missing from `servers`.
@@ -154,7 +218,7 @@ pub(crate) fn complete_with(
     let Some((reporter, status)) = members.min_by_key(|(_, status)| !status.serving) else {
         return EnsembleReport {
             servers: responses,
-            listed: Vec::new(),
+            ..EnsembleReport::default()
         };
     };
     let listed = membership::servers(&status.membership);
@@ -246,6 +310,7 @@ pub(crate) fn complete_with(
     EnsembleReport {
         servers: responses,
         listed,
+        ..EnsembleReport::default()
     }
 }
 

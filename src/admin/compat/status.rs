@@ -185,6 +185,7 @@ pub fn ensemble_json(servers: &[SurveyedServer], listed: &[ListedServer]) -> Str
     let report = EnsembleReport {
         servers: to_own(servers),
         listed: listed.into(),
+        ..EnsembleReport::default()
     };
     report.to_json_with(serde_json::json!(servers))
 }

@@ -9,7 +9,7 @@ use crate::status::ServerStatus;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeSet;
 
-/// Follower lag above which the follower is reported as lagging.
+/// A follower lags if it lacks more transactions than this, and more than a second of writes.
 const LAG_WARNING_TXNS: u64 = 10_000;
 const CLOCK_SKEW_MAX_MS: i64 = 2000;
 
@@ -93,6 +93,11 @@ impl FindingList {
             .iter()
             .filter_map(|seen| seen.status.as_ref())
             .find(|status| status.leads());
+        let writes_per_s: f64 = statuses(servers)
+            .map(|status| status.recent.writes_per_s)
+            .sum();
+        let behind_txns_max = LAG_WARNING_TXNS.max(writes_per_s as u64);
+
         for learner in leader.iter().flat_map(|status| &status.learners) {
             let name = servers
                 .iter()
@@ -116,7 +121,7 @@ impl FindingList {
                     what,
                     "Do not stop another server until it has caught up: writes would stall.",
                 );
-            } else if learner.behind_txns > LAG_WARNING_TXNS {
+            } else if learner.behind_txns > behind_txns_max {
                 let what = format!(
                     "{name} is {} transactions behind the leader.",
                     learner.behind_txns
@@ -212,7 +217,7 @@ impl FindingList {
         }
     }
 
-    pub(super) fn differences(&mut self, servers: &[SurveyedServer]) {
+    pub(super) fn differences(&mut self, servers: &[SurveyedServer], span_ms: u64) {
         let answers: Vec<&ServerStatus> = servers
             .iter()
             .filter_map(|seen| seen.status.as_ref())
@@ -236,7 +241,7 @@ impl FindingList {
                 .filter(|ms| *ms > 0)
         };
         if let (Some(first), Some(last)) = (clocks().min(), clocks().max())
-            && last - first > CLOCK_SKEW_MAX_MS
+            && last - first > CLOCK_SKEW_MAX_MS + span_ms as i64
         {
             let what = format!("Clock skew between servers is {} s.", (last - first) / 1000);
             self.add(

@@ -3,11 +3,13 @@
 //!
 //! The checks are stateless and do no I/O.
 
+mod crash_loop;
 mod ensemble;
 mod list;
 mod memory;
 mod server;
 pub(crate) mod sites;
+mod slowness;
 mod split;
 mod surveyed;
 mod tolerance;
@@ -30,6 +32,15 @@ use surveyed::statuses;
 
 /// Returns all findings, most severe first.
 pub fn findings(servers: &[SurveyedServer], listed: &[ListedServer]) -> Vec<Finding> {
+    findings_over(servers, listed, 0)
+}
+
+/// Like [`findings`], for statuses that were taken up to `span_ms` apart.
+pub(crate) fn findings_over(
+    servers: &[SurveyedServer],
+    listed: &[ListedServer],
+    span_ms: u64,
+) -> Vec<Finding> {
     let split = split::split_history(servers);
     // The verdict on a recovery replaces the general advice for servers with different data.
     let is_split = split.is_some();
@@ -62,7 +73,7 @@ pub fn findings(servers: &[SurveyedServer], listed: &[ListedServer]) -> Vec<Find
         }
     }
     found.learners(servers);
-    found.differences(servers);
+    found.differences(servers, span_ms);
     found.list_change(servers);
     found.duplicate_ids(servers);
     if !leaders.is_empty() {
@@ -74,6 +85,8 @@ pub fn findings(servers: &[SurveyedServer], listed: &[ListedServer]) -> Vec<Find
     if !is_split && leaders.len() < 2 {
         found.tolerance(servers);
     }
+    found.crash_loops(servers);
+    found.slow_writes(servers);
     found.0.sort_by_key(|finding| finding.severity);
     found.0
 }

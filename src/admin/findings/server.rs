@@ -2,22 +2,21 @@
 
 use super::list::FindingList;
 use super::surveyed::SurveyError;
+use crate::certificate::DAY_S;
 use crate::obstacles::startup_progress;
 use crate::refusals::{Refusals, WINDOW_S};
 use crate::severity::Severity;
-use crate::stats::{CertificateStatus, DiskUsage, ServerMode};
+use crate::stats::{DiskUsage, NO_LEASE, ServerMode};
 use crate::status::ServerStatus;
 use crate::windows::MINUTE_MS;
 
 /// Free disk space that triggers a warning, and free space at which the log may soon be unable to
-/// grow.
-const DISK_LOW_PERCENT: u64 = 10;
-const DISK_OUT_PERCENT: u64 = 3;
+/// grow. See [`is_below`].
+const DISK_LOW: (u64, u64) = (10, 20 << 30);
+const DISK_OUT: (u64, u64) = (3, 2 << 30);
 /// p99 fsync latency above which a disk is reported as slow.
 const SYNC_SLOW_US: u64 = 50_000;
 const FILES_LOW_PERCENT: u64 = 90;
-/// Days before a certificate expires at which warnings start.
-const CERTIFICATE_DAYS: u64 = 14;
 
 /// A log write or an event loop that takes this long has stalled. An idle loop runs at every tick of
 /// the admin thread.
@@ -109,6 +108,13 @@ impl FindingList {
                 format!("{name} is loading its data ({percent}%)."),
                 advice,
             );
+        } else if status.symptoms.lacks_lease {
+            self.add(
+                Severity::Warning,
+                format!("{name} is not serving clients: {NO_LEASE}."),
+                "Check its peer links for saturation or packet loss, and the load of its machine. \
+                 It continues by itself.",
+            );
         } else if !status.serving || status.mode == ServerMode::ReadOnly.name() {
             let state = if status.state.is_empty() {
                 "starting"
@@ -163,9 +169,7 @@ impl FindingList {
                 advice,
             );
         }
-        if let Some(certificate) = status.certificate {
-            self.certificate(name, certificate);
-        }
+        self.certificate(name, status);
         self.memory(name, status);
         if percent_of(status.open_files, status.open_files_max) >= FILES_LOW_PERCENT {
             let what = format!(
@@ -246,15 +250,11 @@ impl FindingList {
         }
     }
 
-    fn certificate(
-        &mut self,
-        name: &str,
-        CertificateStatus {
-            days_left,
-            is_stale,
-        }: CertificateStatus,
-    ) {
-        if is_stale {
+    fn certificate(&mut self, name: &str, status: &ServerStatus) {
+        if status
+            .certificate
+            .is_some_and(|certificate| certificate.is_stale)
+        {
             let advice = "It is still using the previous certificate. Check its log for the cause.";
             self.add(
                 Severity::Warning,
@@ -262,18 +262,19 @@ impl FindingList {
                 advice,
             );
         }
-        let what = match days_left {
-            0 => format!("The certificate of {name} has expired or expires within a day."),
-            1 => format!("The certificate of {name} expires in 1 day."),
-            2..CERTIFICATE_DAYS => {
-                format!("The certificate of {name} expires in {days_left} days.")
-            }
-            _ => return,
+
+        let urgent = status
+            .certificate_life()
+            .and_then(|life| Some((life, life.urgency()?)));
+        let Some((life, severity)) = urgent else {
+            return;
         };
-        let severity = if days_left == 0 {
-            Severity::Broken
-        } else {
-            Severity::Warning
+        let what = match life.left_s {
+            0..DAY_S if status.symptoms.certificate_life.is_none() => {
+                format!("The certificate of {name} has expired or expires within a day.")
+            }
+            0 => format!("The certificate of {name} has expired."),
+            _ => format!("The certificate of {name} expires in {}.", life.time_left()),
         };
         self.add(
             severity,
@@ -285,7 +286,7 @@ impl FindingList {
 
     fn low_disk(&mut self, name: &str, disk: &DiskUsage) {
         let percent = disk.free_percent();
-        let severity = if percent < DISK_OUT_PERCENT {
+        let severity = if is_below(disk, DISK_OUT) {
             Severity::Broken
         } else {
             Severity::Warning
@@ -303,9 +304,16 @@ impl FindingList {
 }
 
 pub(super) fn nearly_full_disk(status: &ServerStatus) -> Option<&DiskUsage> {
-    status
-        .fullest_disk()
-        .filter(|disk| disk.total_bytes > 0 && disk.free_percent() < DISK_LOW_PERCENT)
+    let low = status.disks.iter().filter(|disk| is_below(disk, DISK_LOW));
+    low.min_by_key(|disk| (!is_below(disk, DISK_OUT), disk.free_percent()))
+}
+
+/// A small share of a large volume is still plenty, if it also has room for the server's files to
+/// double.
+fn is_below(disk: &DiskUsage, (percent, bytes): (u64, u64)) -> bool {
+    disk.total_bytes > 0
+        && disk.free_percent() < percent
+        && disk.free_bytes < bytes.max(disk.used_bytes)
 }
 
 /// Returns `part` as a percentage of `whole`, or 0 if `whole` is 0.

@@ -7,7 +7,7 @@ use super::surveyed::SurveyedServer;
 use crate::severity::Severity;
 use crate::status::ServerStatus;
 use falconer_core::peer::lineage::is_rebuilt_from;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The running servers with the old history, and those with the one that was rebuilt from it.
 #[derive(Default)]
@@ -108,17 +108,34 @@ fn rival_rebuilds(statuses: &[&ServerStatus]) -> Option<Finding> {
     };
     let mut serving = statuses.iter().filter(|status| status.serving);
     serving.find_map(|status| {
-        let rivals: BTreeSet<u16> = rejected_for(status, are_rivals).into_iter()
-            .filter(may_serve)
-            .collect();
-        (!rivals.is_empty()).then(|| Finding {
+        let ours = cluster(status)?;
+        let mut rivals: BTreeMap<u128, BTreeSet<u16>> = BTreeMap::new();
+        for (id, theirs) in status.obstacles().foreign_peers() {
+            if are_rivals(ours, theirs) && may_serve(&id) {
+                rivals.entry(theirs).or_default().insert(id);
+            }
+        }
+        if rivals.is_empty() {
+            return None;
+        }
+
+        // This adds the reporting side, and the rivals that it has not met.
+        for other in statuses.iter().filter(|other| other.serving) {
+            if let Some(theirs) = cluster(other).filter(|theirs| are_rivals(ours, *theirs)) {
+                rivals.entry(theirs).or_default().insert(other.id);
+            }
+        }
+        let sides: BTreeSet<&BTreeSet<u16>> = rivals.values().collect();
+        let sides: Vec<String> = sides.into_iter().map(|ids| format!("that of {}", names(ids))).collect();
+        let (last, others) = sides.split_last()?;
+        Some(Finding {
             severity: Severity::Broken,
             what: format!(
-                "`falconer recover` has made separate ensembles from the same data: that of server {}, and that of {}.",
-                status.id,
-                names(&rivals)
+                "`falconer recover` has made {} separate ensembles from the same data: {}, and {last}.",
+                sides.len(),
+                others.join(", ")
             ),
-            advice: "Choose the one to keep. Stop the servers of the other and quarantine their data: see \
+            advice: "Choose the one to keep. Stop all other servers and quarantine their data: see \
                      docs/operating/recover-from-disaster.md."
                 .into(),
         })
@@ -213,6 +230,26 @@ mod tests {
                 .what
                 .ends_with("keep servers 1, 2.")
         );
+    }
+
+    #[test]
+    fn each_separate_rebuild_is_an_ensemble() {
+        let rebuilt = |number: u128| number << 64 | 0x1111;
+        let refused = |id: u16| {
+            let refusal = HandshakeRefusal::Cluster {
+                ours: rebuilt(1),
+                theirs: rebuilt(id.into()),
+            };
+            RefusedPeer::new(id, refusal)
+        };
+        let mut first = serving(1, rebuilt(1), 1);
+        first.status.as_mut().unwrap().obstacles = Some(Obstacles {
+            refused_peers: vec![refused(2), refused(3)],
+            ..Obstacles::default()
+        });
+        assert!(only_finding(&[first]).what.ends_with(
+            "3 separate ensembles from the same data: that of server 1, that of server 2, and that of server 3."
+        ));
     }
 
     #[test]

@@ -1,11 +1,13 @@
 //! Tests of the findings for ensembles with known problems.
 
 use super::*;
+use crate::failures::LeaderFailure;
 use crate::membership::ListedServer;
 use crate::severity::Severity;
 use crate::stats::{CertificateStatus, DiskUsage, MemoryUsage, ServerMode};
 use crate::status::{LearnerStatus, ServerStatus};
 use crate::windows::{MINUTE_MS, RecentStats};
+use crate::write_path::{SaturatedThread, SlowWrites, WritePath};
 
 fn server(id: u16, mode: &str) -> SurveyedServer {
     let disk = DiskUsage {
@@ -331,4 +333,85 @@ fn a_rejected_client_is_reported_only_if_it_is_ahead_of_the_leader() {
         status(&mut servers[0]).symptoms.future_zxid = Some(zxid.into());
         assert_eq!(findings(&servers, &listed).len(), count);
     }
+}
+
+fn whats(servers: &[SurveyedServer], listed: &[ListedServer]) -> String {
+    findings(servers, listed)
+        .iter()
+        .map(|finding| finding.what.as_str())
+        .collect()
+}
+
+#[test]
+fn a_crash_loop_is_reported_until_it_has_stopped() {
+    let (mut servers, listed) = three();
+    for (ages_s, expected) in [
+        (&[20, 4][..], ""),
+        (
+            &[36, 20, 4],
+            "The leader has failed 3 times in the last 36 s: server 2.",
+        ),
+        (&[92, 76, 60], ""),
+    ] {
+        let failure = |(epoch, ago_s): (u32, &u64)| LeaderFailure {
+            server: 2,
+            epoch,
+            ago_ms: ago_s * 1000,
+        };
+        status(&mut servers[0]).symptoms.leader_failures = (1..).zip(ages_s).map(failure).collect();
+        assert_eq!(whats(&servers, &listed), expected);
+    }
+}
+
+#[test]
+fn slow_writes_are_blamed_on_what_they_wait_for() {
+    let (mut servers, listed) = three();
+    for seen in &mut servers {
+        status(seen).membership = "unparsed".into();
+    }
+    fn path(servers: &mut [SurveyedServer], index: usize) -> &mut WritePath {
+        &mut status(&mut servers[index]).symptoms.write_path
+    }
+    path(&mut servers, 0).slow = Some(SlowWrites {
+        median_ms: 700,
+        stage: "queue".into(),
+    });
+    path(&mut servers, 2).log_write_ms = 900;
+    assert!(whats(&servers, &listed).ends_with("its link to the leader, server 2, is slow."));
+    assert_eq!(
+        whats(&servers[..1], &[]),
+        "",
+        "a follower alone cannot tell"
+    );
+
+    path(&mut servers, 1).saturated_thread = Some(SaturatedThread {
+        name: "pipeline".into(),
+        lacks_cpu: false,
+    });
+    assert!(
+        whats(&servers, &listed).ends_with("thread pipeline of server 2 (zk2:2181) is saturated.")
+    );
+
+    path(&mut servers, 1).log_write_ms = 300;
+    assert!(whats(&servers, &listed).contains("the disk of server 2 (zk2:2181) takes 300 ms"));
+}
+
+#[test]
+fn a_large_volume_and_a_high_write_rate_are_no_problems() {
+    let (mut servers, listed) = three();
+    status(&mut servers[0]).disks[0] = DiskUsage {
+        used_bytes: 1 << 30,
+        free_bytes: 100 << 30,
+        total_bytes: 4 << 40,
+    };
+    status(&mut servers[0]).recent.writes_per_s = 200_000.0;
+    status(&mut servers[1]).learners = vec![LearnerStatus {
+        id: 3,
+        is_voter: true,
+        counts: true,
+        synced: true,
+        behind_txns: 20_000,
+        fed_by: 0,
+    }];
+    assert_eq!(whats(&servers, &listed), "");
 }

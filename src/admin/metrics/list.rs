@@ -448,11 +448,16 @@ impl MetricList {
                 "Tracked memory use by component.",
             );
         }
-        let free_bytes = stats.disks.iter().map(|disk| disk.free_bytes).min();
+        let disk = stats.disks.iter().min_by_key(|disk| disk.free_bytes);
         self.gauge(
             "falconer_disk_free_bytes",
-            free_bytes.unwrap_or(0),
+            disk.map_or(0, |disk| disk.free_bytes),
             "Free space on the data or log disk, whichever has less.",
+        );
+        self.gauge(
+            "falconer_disk_size_bytes",
+            disk.map_or(0, |disk| disk.total_bytes),
+            "Size of the disk with the least free space.",
         );
         self.gauge(
             "falconer_memory_limit_bytes",
@@ -564,6 +569,11 @@ impl MetricList {
             );
         }
         self.gauge(
+            "falconer_start_time_seconds",
+            stats.started_unix_s,
+            "Unix time at which the server started.",
+        );
+        self.gauge(
             "falconer_recent_refusals",
             stats.symptoms.recent_refusals.total(),
             "Connections, sessions, watches and large requests that a limit has rejected or closed \
@@ -583,6 +593,10 @@ impl MetricList {
                 certificate.is_stale.into(),
                 "1 if the certificate files have changed but could not be loaded, else 0.",
             );
+        }
+        if let Some(life) = stats.symptoms.certificate_life {
+            self.gauge("falconer_certificate_overdue", life.urgency().is_some().into(),
+                "1 if a certificate or an issuer has less than 14 days and a fifth of its lifetime left.");
         }
         if let Some(lost) = stats.audit_lost {
             self.counter(

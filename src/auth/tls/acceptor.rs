@@ -5,7 +5,7 @@
 use super::certificate::Certificate;
 use super::crypto::{FAST_GROUPS, PROVIDER, java_name};
 use super::error::TlsConfigError;
-use super::expiry::chain_expiry;
+use super::expiry::{CertificateTerm, chain_terms, earliest_expiry};
 use super::identity::{TlsRole, certified_key};
 use super::revocation::parse_list;
 use super::store::KeyStore;
@@ -85,6 +85,7 @@ pub struct TlsAcceptor {
     pub(super) clients: Arc<dyn ClientCertVerifier>,
     /// Earliest expiry of the server's certificate and its issuers, in Unix seconds.
     pub expires_unix_s: i64,
+    terms: Arc<[CertificateTerm]>,
     own: CertificateDer<'static>,
     /// Earliest `nextUpdate` of the revocation lists, in Unix seconds.
     lists_due_unix_s: Option<i64>,
@@ -191,8 +192,8 @@ impl TlsAcceptor {
         }
         let key = Arc::new(certified_key(own, TlsRole::Server)?);
         let own = key.cert[0].clone();
-        let expires_unix_s =
-            chain_expiry(&key.cert, &trusted.certificates).ok_or(TlsConfigError::NoCertificate)?;
+        let terms = chain_terms(&key.cert, &trusted.certificates);
+        let expires_unix_s = earliest_expiry(&terms).ok_or(TlsConfigError::NoCertificate)?;
         let lists_due_unix_s = trusted
             .revocations
             .iter()
@@ -229,9 +230,16 @@ impl TlsAcceptor {
             configs,
             clients,
             expires_unix_s,
+            terms: terms.into(),
             own,
             lists_due_unix_s,
         })
+    }
+
+    /// Returns the terms of the server's certificate and its issuers.
+    #[doc(hidden)]
+    pub fn terms(&self) -> &[CertificateTerm] {
+        &self.terms
     }
 
     /// See [`Certificate::server_use_problem`].

@@ -10,7 +10,7 @@ use super::acceptor::provider;
 use super::certificate::Certificate;
 use super::crypto::FAST_GROUPS;
 use super::error::TlsConfigError;
-use super::expiry::chain_expiry;
+use super::expiry::{CertificateTerm, chain_terms, earliest_expiry};
 use super::host_name::matches_host;
 use super::identity::{TlsRole, certified_key};
 use super::trust::{TrustStore, verify_handshake_signatures};
@@ -96,6 +96,7 @@ pub struct PeerTlsConfig {
     /// Earliest expiry of this server's certificate and its issuers, in Unix seconds; `None` if it
     /// was generated at startup.
     pub expires_unix_s: Option<i64>,
+    terms: Vec<CertificateTerm>,
 }
 
 impl PeerTlsConfig {
@@ -110,6 +111,7 @@ impl PeerTlsConfig {
         };
         PeerTlsConfig {
             expires_unix_s: None,
+            terms: Vec::new(),
             ..PeerTlsConfig::new(&own, None, false).expect("a generated certificate is usable")
         }
     }
@@ -129,8 +131,8 @@ impl PeerTlsConfig {
         let (provider, _) = provider(&policy)?;
         let own = Arc::new(certified_key(own, TlsRole::Peer)?);
         let issuers = trusted.map_or(&[][..], |store| &store.certificates);
-        let expires_unix_s =
-            Some(chain_expiry(&own.cert, issuers).ok_or(TlsConfigError::NoCertificate)?);
+        let terms = chain_terms(&own.cert, issuers);
+        let expires_unix_s = Some(earliest_expiry(&terms).ok_or(TlsConfigError::NoCertificate)?);
         let resolver = Arc::new(SingleCertAndKey::from(own.clone()));
         let verifier = Arc::new(DeferredVerifier);
         let mut dials = ClientConfig::builder_with_provider(Arc::new(CryptoProvider {
@@ -165,7 +167,14 @@ impl PeerTlsConfig {
             own,
             verification: verification.transpose()?,
             expires_unix_s,
+            terms,
         })
+    }
+
+    /// Returns the terms of this server's certificate and its issuers, unless it was generated.
+    #[doc(hidden)]
+    pub fn terms(&self) -> &[CertificateTerm] {
+        &self.terms
     }
 
     /// See [`Certificate::server_use_problem`]. Returns `None` for a generated certificate.

@@ -35,6 +35,8 @@ pub use certificate::Certificate;
 pub use client::skip_host_verification;
 pub use client::{client_config, meaning};
 pub use error::{KeyStoreError, TlsConfigError};
+#[doc(hidden)]
+pub use expiry::CertificateTerm;
 pub use inspect::{CertificateSummary, HandshakeProbe, check_chain, is_for};
 pub use link::{BadCertificate, PeerTlsConfig, PeerTlsSession, is_not_tls};
 #[doc(hidden)]

@@ -372,7 +372,7 @@ pub(super) fn show(
     connection: &ClientConnection,
     out: &mut CommandOutput,
 ) -> Result<(), CliError> {
-    let report = connection.survey(STATUS_TIMEOUT);
+    let report = connection.survey_patiently(STATUS_TIMEOUT);
     let found = &report.servers;
     let leader = found
         .iter()

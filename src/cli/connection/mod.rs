@@ -17,7 +17,7 @@ use falconer_client::address::split_chroot;
 use falconer_client::blocking::dial::{CLOSE_TIMEOUT, Dialer};
 use falconer_client::{ClientReply, PendingRequest};
 use falconer_runtime::admin::report::EnsembleReport;
-use falconer_runtime::survey::{SurveyOptions, survey};
+use falconer_runtime::survey::{SurveyOptions, survey, survey_patiently};
 use falconer_wire::code::Code;
 use falconer_wire::extension::{ChildrenPageRequest, ExtensionRequest};
 use falconer_wire::limits::FRAME_BYTES_MAX;
@@ -156,14 +156,19 @@ impl ClientConnection {
 
     /// Queries the status of the servers in `--server` and of the other members that they list.
     pub fn survey(&self, timeout: Duration) -> EnsembleReport {
-        let Dialer { servers, tls, .. } = &self.driver.dialer;
-        survey(
-            servers,
-            &SurveyOptions {
-                patience: timeout,
-                tls: tls.clone(),
-            },
-        )
+        survey(&self.driver.dialer.servers, &self.survey_options(timeout))
+    }
+
+    /// Like [`Self::survey`], but waits longer for a server that may only be busy.
+    pub(crate) fn survey_patiently(&self, timeout: Duration) -> EnsembleReport {
+        survey_patiently(&self.driver.dialer.servers, &self.survey_options(timeout))
+    }
+
+    fn survey_options(&self, patience: Duration) -> SurveyOptions {
+        SurveyOptions {
+            patience,
+            tls: self.driver.dialer.tls.clone(),
+        }
     }
 
     pub(crate) fn access(&self) -> &ClientSettings {

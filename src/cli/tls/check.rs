@@ -100,6 +100,10 @@ impl CheckReport<'_> {
                 false,
                 &format!("{label} was valid until {}: {remedy}", date(last * 1000)),
             ),
+            0 => self.record(
+                true,
+                &format!("{label} is valid until {}", date(last * 1000)),
+            ),
             days if days < SOON_DAYS => self.record(
                 true,
                 &format!("{label} is valid, but only for {days} more days"),

@@ -7,11 +7,13 @@ use crate::admin::api::{NodeWatchers, WATCHERS_MAX, Watcher};
 
 use super::health::HealthMonitor;
 use super::peer_query::PeerQuery;
+use crate::admin::certificate::CertificateLife;
 use crate::admin::history::{self, LatencyTotals, StatsHistory};
 use crate::admin::integrity::IntegrityStatus;
 use crate::admin::refusals::RefusalWindow;
 use crate::admin::status::{AdminListener, DiskUsage, MemoryUsage, ServerStatus};
 use crate::admin::top::{LoadSample, Slow, StageLatencies, TopTracker};
+use crate::admin::write_path::WritePathWindow;
 use crate::admin::{
     CertificateStatus, HostInfo, LastSnapshot, Latency, MemoryParts, MemoryPressure,
     ReportedSettings, ResourceStats, ServerMode, ServerStats, StatsListings, Symptoms, fourletter,
@@ -28,6 +30,7 @@ use crate::os::{memory, sys};
 use crate::peer::links::SharedClusterState;
 use crate::peer::queries::{PEER_STATUS_WAIT, PeerResponse};
 use crate::repair::last_repair;
+use crate::ring::IoBackend;
 use falconer_core::conn_id::ConnId;
 use falconer_core::keeper::KeeperProfile;
 use falconer_core::log::snapshot;
@@ -40,7 +43,7 @@ use falconer_core::watch::WatchTableCursor;
 use falconer_core::zab::priority::LeadershipMove;
 use falconer_wire::operation::Operation;
 use serde::de::DeserializeOwned;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
@@ -61,6 +64,7 @@ pub(crate) fn start(
     disk: Arc<FileDisk>,
     identity: Arc<SharedClusterState>,
     config: &Settings,
+    io_backend: IoBackend,
 ) -> std::io::Result<mpsc::Sender<FourLetterRequest>> {
     let (sender, queries) = mpsc::channel::<FourLetterRequest>();
     server.admin_thread.get_or_init(|| sender.clone());
@@ -84,7 +88,11 @@ pub(crate) fn start(
     } else {
         whitelist
     };
+    let now = server.now();
     let mut handler = AdminHandler {
+        started_unix_s: (now.wall_ms as u64).saturating_sub(now.ms) / 1000,
+        io_backend,
+        write_path: WritePathWindow::default(),
         enforces_authentication,
         identity,
         instance_id: getrandom::u64().map_err(|error| std::io::Error::other(error.to_string()))?,
@@ -114,21 +122,26 @@ pub(crate) fn start(
         refusals: RefusalWindow::default(),
         health: HealthMonitor::default(),
         last_reports: Vec::new(),
+        shared_status: None,
     };
     thread::Builder::new().name("admin".into()).spawn(move || {
         sys::lower_priority();
         let mut next_tick = Instant::now() + TICK;
+        let mut waiting = VecDeque::new();
         loop {
             if Instant::now() >= next_tick {
                 handler.tick();
                 next_tick = Instant::now() + TICK;
             }
-            let query =
+            if waiting.is_empty() {
                 match queries.recv_timeout(next_tick.saturating_duration_since(Instant::now())) {
-                    Ok(query) => query,
+                    Ok(query) => waiting.extend(std::iter::once(query).chain(queries.try_iter())),
                     Err(mpsc::RecvTimeoutError::Timeout) => continue,
                     Err(mpsc::RecvTimeoutError::Disconnected) => return,
-                };
+                }
+                handler.shared_status = None;
+            }
+            let query = waiting.pop_front().expect("a query is waiting");
             let FourLetterRequest {
                 asker,
                 word,
@@ -208,6 +221,8 @@ fn start_peer_status(server: Arc<ServerShared>) -> std::io::Result<mpsc::Sender<
 struct AdminHandler {
     identity: Arc<SharedClusterState>,
     instance_id: u64,
+    started_unix_s: u64,
+    io_backend: IoBackend,
     admin: AdminListener,
     server: Arc<ServerShared>,
     disk: Arc<FileDisk>,
@@ -225,9 +240,13 @@ struct AdminHandler {
     history: StatsHistory,
     heaviest: TopTracker,
     refusals: RefusalWindow,
+    write_path: WritePathWindow,
     health: HealthMonitor,
     /// The reports of the last tick, without their samples.
     last_reports: Vec<CoreReport>,
+    /// Answers all status queries that were waiting when it was collected. Clients repeat a query
+    /// that is slow, which would otherwise make a busy server slower still.
+    shared_status: Option<ServerStats>,
 }
 
 impl AdminHandler {
@@ -260,9 +279,12 @@ impl AdminHandler {
     }
 
     fn status(&mut self, asked_by_client: bool) -> String {
-        let stats = self.collect_stats(fourletter::STATUS, &[]);
-        serde_json::to_string(&ServerStatus::of(&stats, asked_by_client))
-            .expect("serializable value")
+        let stats = match self.shared_status.take() {
+            Some(stats) => stats,
+            None => self.collect_stats(fourletter::STATUS, &[]),
+        };
+        let status = ServerStatus::of(self.shared_status.insert(stats), asked_by_client);
+        serde_json::to_string(&status).expect("serializable value")
     }
 
     /// Returns whether the transfer has begun.
@@ -315,7 +337,10 @@ impl AdminHandler {
         let stats = self.aggregate(TAKE, &reports);
         self.history.record(&stats);
         self.refusals.record(stats.uptime_ms, &stats.counters);
-        self.health.tick(&self.server, &stats);
+        self.write_path
+            .record(stats.uptime_ms, &stats.totals, stats.resources.threads());
+        let failed_leader = reports.iter().find_map(|report| report.failed_leader);
+        self.health.tick(&self.server, &stats, failed_leader);
         self.server.threads.tick(stats.uptime_ms);
         self.server
             .admission
@@ -378,14 +403,19 @@ impl AdminHandler {
             directory_bytes(&self.log_dir)
         };
         let deleted = self.disk.deleted_files();
+        let has_started = self.server.ready.load(Ordering::Acquire);
+        let serving = self.server.is_ready() || reads_only;
+        let certificates = self.certificate_lives(now.wall_ms);
         ServerStats {
-            serving: self.server.is_ready() || reads_only,
+            serving,
+            started_unix_s: self.started_unix_s,
+            io_backend: self.io_backend.name(),
             loading,
             loading_text,
             loaded_in_ms: self.server.progress.took_ms(),
             mode,
             replication: pipeline.replication.clone(),
-            certificate: self.certificate(),
+            certificate: self.certificate(&certificates),
             audit_lost: self.server.audit.as_ref().map(AuditLog::lost),
             feed: self.server.feed.stats(),
             latency,
@@ -419,6 +449,14 @@ impl AdminHandler {
             symptoms: Symptoms {
                 memory_pressure: self.memory_pressure(reports, &pipeline),
                 recent_refusals: self.refusals.recent(&counters),
+                certificate_life: CertificateLife::most_urgent(certificates.into_iter()),
+                lacks_lease: has_started
+                    && pipeline.replication.is_some()
+                    && !serving
+                    && !self.server.lease.is_current(now.ms),
+                leader_failures: self.health.failures().leader_failures(),
+                peer_restarts: self.health.failures().peer_restarts(),
+                write_path: self.write_path.recent(),
                 log_wait_ms: pipeline.log_wait_ms,
                 loop_wait_ms: self.server.silent_ms(),
                 missing_files: file_names(&deleted.missing),
@@ -545,15 +583,21 @@ impl AdminHandler {
         settings
     }
 
-    fn certificate(&self) -> Option<CertificateStatus> {
-        let state = &self.server.certificates;
-        let expires_unix_s = state.expires_unix_s()?;
-        let left_s = expires_unix_s - self.server.now().wall_ms / 1000;
-        let certificate = CertificateStatus {
-            days_left: left_s.max(0) as u64 / 86_400,
-            is_stale: state.is_stale.load(Ordering::Relaxed),
-        };
-        Some(certificate)
+    fn certificate_lives(&self, wall_ms: i64) -> Vec<CertificateLife> {
+        let terms = self.server.certificates.terms().into_iter();
+        terms
+            .map(|term| CertificateLife {
+                left_s: (term.expires_unix_s - wall_ms / 1000).max(0) as u64,
+                lifetime_s: term.lifetime_s,
+            })
+            .collect()
+    }
+
+    fn certificate(&self, lives: &[CertificateLife]) -> Option<CertificateStatus> {
+        Some(CertificateStatus {
+            days_left: lives.iter().map(|life| life.left_s).min()? / 86_400,
+            is_stale: self.server.certificates.is_stale.load(Ordering::Relaxed),
+        })
     }
 
     fn lists(&self, reports: &[CoreReport], pipeline: &CoreReport) -> StatsListings {

@@ -4,13 +4,17 @@
 //! the admin thread, which must not wait for peers: the first queries them, and the second evaluates.
 
 use super::peer_query::PeerQuery;
+use crate::admin::failures::FailureLog;
 use crate::admin::findings::{Finding, Severity, SurveyError, SurveyedServer};
 use crate::admin::fourletter::STATUS;
+use crate::admin::history::TICK_MS;
+use crate::admin::membership::ListedServer;
 use crate::admin::report::EnsembleReport;
 use crate::admin::status::ServerStatus;
 use crate::admin::{ProblemCounts, ServerStats, membership};
 use crate::control::ServerShared;
 use crate::peer::queries::PeerResponse;
+use crate::survey::PeerStatuses;
 use std::time::Duration;
 
 /// The figures in a finding change at every check, so it is logged again at most this often.
@@ -18,28 +22,48 @@ const LOG_INTERVAL_MS: u64 = 60_000;
 
 #[derive(Default)]
 pub(super) struct HealthMonitor {
-    /// This server's status at the start of the current check, and a leader's query.
+    /// This server's status at the start of the current check, and its query to the peers.
     started: Option<(ServerStatus, Option<PeerQuery>)>,
     findings: Vec<Finding>,
     logged: Vec<Finding>,
     logged_ms: u64,
+    failures: FailureLog,
+    /// The epoch in which this server last queried its peers.
+    queried_epoch: Option<u32>,
 }
 
 impl HealthMonitor {
-    pub(super) fn tick(&mut self, server: &ServerShared, stats: &ServerStats) {
+    /// `failed_leader` is the id and the epoch of the last leader that this server has seen fail.
+    pub(super) fn tick(
+        &mut self,
+        server: &ServerShared,
+        stats: &ServerStats,
+        failed_leader: Option<(u16, u32)>,
+    ) {
+        self.failures.tick(stats.uptime_ms, failed_leader);
         let Some((own, query)) = self.started.take() else {
-            let own = ServerStatus::of(stats, false);
-            let query = (own.serving && own.leads()).then(|| PeerQuery::send(server, &STATUS));
-            self.started = Some((own, query));
-            return;
+            return self.start_check(server, ServerStatus::of(stats, false));
         };
 
-        let report = match query {
-            Some(query) => ensemble_report(own, query),
-            None => EnsembleReport {
+        let mut responses = query
+            .map(|query| query.collect(Duration::ZERO))
+            .unwrap_or_default();
+        self.note_failures(&own, &responses);
+
+        let report = if own.serving && own.leads() {
+            let listed = membership::servers(&own.membership);
+            let span_ms = stats.uptime_ms - own.uptime_ms;
+            responses.insert(own.id, PeerResponse::Value(own));
+            // The peers have usually responded at once, but a late tick admits later responses.
+            EnsembleReport {
+                span_ms: span_ms.saturating_sub(TICK_MS),
+                ..ensemble_report(listed, &responses)
+            }
+        } else {
+            EnsembleReport {
                 servers: vec![surveyed(own.id, &stats.host.name, Ok(own))],
-                listed: Vec::new(),
-            },
+                ..EnsembleReport::default()
+            }
         };
         let mut findings = report.findings();
         findings.retain(|finding| !finding.is_part_of_upgrade());
@@ -50,6 +74,35 @@ impl HealthMonitor {
         if has_lasted && stats.loading.is_none() {
             self.log_changes(stats.uptime_ms);
         }
+    }
+
+    fn start_check(&mut self, server: &ServerShared, own: ServerStatus) {
+        // Once in each epoch, a follower too asks for the failures that it has missed.
+        let is_due = own.serving
+            && own.leader.is_some()
+            && (self.queried_epoch.replace(own.epoch) != Some(own.epoch) || own.leads());
+        let query = is_due.then(|| PeerQuery::send(server, &STATUS));
+        self.started = Some((own, query));
+    }
+
+    fn note_failures(&mut self, own: &ServerStatus, responses: &PeerStatuses) {
+        for (id, response) in responses {
+            if let PeerResponse::Value(status) = response {
+                self.failures.merge(&status.symptoms.leader_failures);
+                if let Some(instance) = &status.instance_id {
+                    self.failures.note_instance(*id, instance);
+                }
+            }
+        }
+
+        // A rolling restart replaces the leader, so its restarts never add up.
+        if !own.leads() {
+            self.failures.forget_restarts();
+        }
+    }
+
+    pub(super) fn failures(&self) -> &FailureLog {
+        &self.failures
     }
 
     pub(super) fn problems(&self) -> ProblemCounts {
@@ -83,10 +136,7 @@ impl HealthMonitor {
     }
 }
 
-fn ensemble_report(leader: ServerStatus, query: PeerQuery) -> EnsembleReport {
-    let listed = membership::servers(&leader.membership);
-    let mut responses = query.collect(Duration::ZERO);
-    responses.insert(leader.id, PeerResponse::Value(leader));
+fn ensemble_report(listed: Vec<ListedServer>, responses: &PeerStatuses) -> EnsembleReport {
     let is_replicated_to = |id| {
         responses.values().any(|response| {
             matches!(response, PeerResponse::Value(status) if status.learner(id).is_some())
@@ -107,6 +157,7 @@ fn ensemble_report(leader: ServerStatus, query: PeerQuery) -> EnsembleReport {
     EnsembleReport {
         servers: servers.collect(),
         listed,
+        ..EnsembleReport::default()
     }
 }
 

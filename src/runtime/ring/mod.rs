@@ -43,6 +43,15 @@ pub enum IoBackend {
     Epoll,
 }
 
+impl IoBackend {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            IoBackend::Uring => "io_uring",
+            IoBackend::Epoll => "epoll",
+        }
+    }
+}
+
 /// Identifies a socket by the caller's slot and the slot's generation, so that stale completions
 /// are recognised.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -341,6 +341,7 @@ impl RunningServer {
             disk.clone(),
             introduction.clone(),
             &config,
+            host,
         )?;
         let (commits, readers) = commit_ring(COMMIT_RING_SLOTS, count);
         let (waiting, first_views): (Vec<_>, Vec<_>) = (0..count).map(|_| mpsc::channel()).unzip();

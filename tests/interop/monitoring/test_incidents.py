@@ -141,6 +141,27 @@ def selector(series):
     return "{" + ",".join(f"{name}={json.dumps(value)}" for name, value in series["metric"].items()) + "}"
 
 
+@pytest.mark.parametrize("days", [1, 7])
+def test_a_new_short_lived_certificate_is_no_incident(days):
+    with Site(1) as site:
+        site.use_tls()
+        site.issue(leaf=days)
+        prometheus = monitor(site.start(), speedup=600)
+        assert prometheus.values("falconer_certificate_days_left") == [days - 1]
+        assert not prometheus.values('ALERTS{alertname="FalconerCertificateEnds"}')
+        assert client_works(site)
+
+
+def test_rolling_restarts_are_no_crash_loop():
+    with Site() as site:
+        site.start()
+        for server in site.servers * 4:
+            restart(server)
+            site.await_health()
+        assert not re.search("leader has failed|has restarted", site.logs())
+        assert not any(seen["status"]["leader_failures"] for seen in site.status()["servers"])
+
+
 def test_routine_work_and_an_idle_hour_fire_no_alert():
     with Site() as site:
         site.configure({"snapCount": 10})

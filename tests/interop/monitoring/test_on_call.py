@@ -3,6 +3,7 @@
 import contextlib
 import json
 import re
+import socket
 import subprocess
 import time
 import urllib.request
@@ -10,7 +11,7 @@ import urllib.request
 import pytest
 import servers
 import wire
-from on_call import Site, frozen, killed
+from on_call import Site, frozen, injected, killed
 from sessions import end, kazoo_client
 from wire import eventually
 
@@ -190,3 +191,37 @@ def test_a_frozen_member_costs_one_timeout(names_all):
             began = time.monotonic()
             done = site.falconer("status", "--timeout=10s", hosts=None if names_all else hosts)
             assert time.monotonic() - began < 15 and done.stdout.startswith("2 of 3")
+
+
+@pytest.mark.parametrize("words", [["status"], ["status", "--ready"], ["status", "--can-stop=1"], ["members"]], ids=" ".join)
+def test_a_busy_server_is_not_reported_as_down(site, words):
+    # Only the admin thread asks for the free space, once for each status.
+    with injected(site.servers, "statfs", "delay_enter=500ms"):
+        eventually(lambda: "timed out" in site.falconer("status", "--timeout=450ms").stdout)
+        text = site.falconer(*words).stdout
+    assert text and not re.search("timed out|responding|cannot be stopped|Cannot tell|skew", text), text
+
+
+def test_the_status_names_the_io_backend(site):
+    assert re.search(", using (io_uring|epoll)", site.falconer("status", "--timeout=3s").stdout)
+
+
+def test_dump_lists_the_connections_of_every_server(site):
+    for server in site.servers:
+        with contextlib.closing(wire.open_session(server.port)) as client:
+            assert f"sessionId: {client.hello.session:#x}\n" in servers.four_letters(server.port, b"dump")
+
+
+@pytest.mark.parametrize("path, code", [("/commands/ruok", 200), ("/commands/stat_reset", 200), ("/readyz", 200), ("/nowhere", 405)])
+def test_options_as_haproxy_sends_it_runs_no_command(site, path, code):
+    def received():
+        return json.loads(get(server, "/commands/monitor"))["packets_received"]
+
+    server = site.servers[0]
+    wire.open_session(server.port).close()
+    before = received()
+    with socket.create_connection(("127.0.0.1", server.settings["admin.serverPort"]), timeout=10) as connection:
+        connection.sendall(f"OPTIONS {path} HTTP/1.0\r\n\r\n".encode())
+        response = connection.makefile().read()
+    assert response.startswith(f"HTTP/1.0 {code}") and "access-control" not in response.lower()
+    assert received() >= before > 0

@@ -4,6 +4,7 @@ Each reproduces a kind of failure that a public report describes, or a variant w
 A fault is a context manager: entering it breaks the site, and leaving it applies the remedy that `falconer status` or the manual gives.
 """
 
+import concurrent.futures
 import contextlib
 import itertools
 import shutil
@@ -227,6 +228,71 @@ def bad_renewal(site):
     site.issue()
 
 
+@contextlib.contextmanager
+def repeating(step, pause_s, threads=1):
+    def repeat():
+        while not stop.is_set():
+            step()
+            stop.wait(pause_s)
+
+    stop = threading.Event()
+    with concurrent.futures.ThreadPoolExecutor(threads) as pool:
+        running = [pool.submit(repeat) for _ in range(threads)]
+        try:
+            yield
+        finally:
+            stop.set()
+    for thread in running:
+        thread.result()
+
+
+def crash_loop(role):
+    def fault(site):
+        def crash():
+            [server] = site.pick(role)
+            server.kill()
+            server.spawn()
+
+        return repeating(crash, 9)
+
+    return fault
+
+
+def freeze_loop(site):
+    def freeze():
+        [leader] = site.pick("leader")
+        others = [server for server in site.servers if server is not leader]
+        with frozen([leader]):
+            wire.eventually(lambda: "leader" in map(servers.mode, others), every_s=0.2)
+
+    return repeating(freeze, 6)
+
+
+def writers(server, data, count):
+    """Clients that each wait for one write at a time."""
+
+    def write():
+        with contextlib.suppress(wire.Closed, OSError):
+            if not hasattr(own, "session"):
+                own.session = wire.open_session(server.port, timeout_ms=60_000)
+            own.session.code(wire.SET_DATA, wire.set_data_record("/", data))
+
+    own = threading.local()
+    return repeating(write, 0.01, count)
+
+
+@contextlib.contextmanager
+def saturated_links(site):
+    with site.throttled_links("8mbit"), writers(site.ensemble.leader(), bytes(50_000), 8):
+        yield
+
+
+@contextlib.contextmanager
+def slow_follower_disks(site):
+    with delayed_log(site.pick("follower", 2), "600ms"), writers(site.ensemble.leader(), b"", 2):
+        yield
+
+
 OOM_KILLS = "langfuse/langfuse-k8s#311"
 DEADLOCK = "k3s-io/k3s#14479"
 CLOSED_PORTS = "31z4/zookeeper-docker#2"
@@ -238,6 +304,8 @@ CONNECTIONS = "vmware-archive/kubeless#764"
 
 TLS = {"count": 1, "prepare": Site.use_tls}
 DOWN = "is not responding"
+FAILING_LEADER = "The leader has failed"
+SLOW_LINKS = "links between the leader and its followers are slow"
 NO_LINK = "no link to each other"
 # A process that is killed cannot log it. Its next start shows the gap.
 RESTARTED = r"(?s)(serving clients on.*){%d}"
@@ -252,6 +320,12 @@ INCIDENTS = {
     "two of five killed": Incident(OOM_KILLS, hit(killed, "follower", 2), True, "Down", DOWN, DOWN, 5),
     "leader frozen": Incident(DEADLOCK, hit(frozen, "leader"), True, "Down", DOWN, DOWN),
     "majority frozen": Incident(DEADLOCK, hit(frozen, "follower", 2), False, "Outage", "No leader", "still no leader"),
+    "leader crash loop": Incident(OOM_KILLS, crash_loop("leader"), True, "Degraded", FAILING_LEADER, FAILING_LEADER),
+    "leader freeze loop": Incident(DEADLOCK, freeze_loop, True, "Degraded", FAILING_LEADER, FAILING_LEADER),
+    "follower crash loop": Incident(OOM_KILLS, crash_loop("follower"), True, "CrashLoop", "has restarted", "has restarted"),
+    "slow follower disks": Incident(
+        STUCK_FSYNC, slow_follower_disks, True, "Degraded", "because the disk of", "because the disk of", 3, use_epoll
+    ),
     "leader disk stalls": Incident(STUCK_FSYNC, hit(delayed_log, "leader"), True, "Degraded", "has stalled", "slow fsync", 3, use_epoll),
     "all disks stall": Incident(
         "etcd-io/etcd#9544", hit(delayed_log, "all"), False, "Outage|Unhealthy", "has stalled", "slow fsync", 3, use_epoll
@@ -319,5 +393,6 @@ INCIDENTS = {
 NETWORK_INCIDENTS = {
     "peer ports closed": Incident(CLOSED_PORTS, closed_ports, False, "Outage", "No leader", "cannot establish peer link"),
     "one server cut off": Incident(CLOSED_PORTS, isolated_server, True, "NotServing", "too few voters", "still no leader"),
+    "saturated links": Incident(STUCK_FSYNC, saturated_links, True, "Degraded", SLOW_LINKS, SLOW_LINKS),
     "followers unlinked": Incident(CLOSED_PORTS, unlinked_followers, True, "Degraded", NO_LINK, NO_LINK),
 }

@@ -71,6 +71,23 @@ class Site(contextlib.ExitStack):
         yield
         subprocess.run(["iptables", "-F", "INPUT"], check=True)
 
+    @contextlib.contextmanager
+    def throttled_links(self, rate):
+        """Makes all peer links share one rate, in an `isolated` test."""
+
+        def tc(words):
+            subprocess.run(["tc", *words.split()], check=True)
+
+        assert os.environ.get("IN_NETWORK_NAMESPACE")
+        tc("qdisc add dev lo root handle 1: htb")
+        tc(f"class add dev lo parent 1: classid 1:1 htb rate {rate} quantum 65536")
+        for number in range(1, len(self.servers) + 1):
+            port = self.servers[0].settings[f"server.{number}"].split(":")[1]
+            for side in ("sport", "dport"):
+                tc(f"filter add dev lo parent 1: protocol ip u32 match ip {side} {port} 0xffff flowid 1:1")
+        yield
+        tc("qdisc del dev lo root")
+
     def use_tls(self):
         self.issue()
         self.configure({"ssl.keyStore.location": self.home / "store.pem", "ssl.trustStore.location": self.home / "root.crt"})

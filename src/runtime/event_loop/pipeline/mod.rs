@@ -457,6 +457,7 @@ impl PipelineDriver {
         report.tree_bytes = self.pipeline.tree().memory_bytes() as u64;
         report.is_tree_full = self.pipeline.sequencer().is_tree_full();
         report.is_disk_full = self.pipeline.journal().space_low();
+        report.failed_leader = self.pipeline.sequencer().zab().failed_leader();
         report.log_wait_ms = self.write_timer.longest_wait_ms(self.server.now().ms);
         report.snapshots_failed = self.snapshots_failed;
         report.local_sessions = self.pipeline.sequencer().local_sessions() as u64;
