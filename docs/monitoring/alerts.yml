@@ -122,7 +122,7 @@ groups:
           summary: "{{ $labels.instance }} uses more than 90% of its memory for the tree"
           description: "At the limit, the whole ensemble rejects writes that grow the tree. Delete nodes, or add memory."
       - alert: FalconerMemoryLow
-        expr: falconer_client_memory_percent{job="falconer"} >= 80 or min_over_time(falconer_memory_bytes{job="falconer"}[4m]) / falconer_memory_limit_bytes{job="falconer"} > 0.95
+        expr: falconer_client_memory_percent >= 80 or min_over_time(falconer_memory_bytes[4m]) / falconer_memory_limit_bytes > 0.95
         for: 1m
         labels: { severity: warning }
         annotations:

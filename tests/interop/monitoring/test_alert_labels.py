@@ -82,6 +82,10 @@ def named(*names):
     return [{"alertname": f"Falconer{name}"} for name in names]
 
 
+def test_only_up_is_selected_by_its_job():
+    assert set(re.findall(r"(\w+)\{[^}]*job=", RULES.read_text())) == {"up"}
+
+
 @pytest.mark.parametrize("deploy", [manual, chart, manifest])
 def test_the_rules_see_the_servers_and_no_others(deploy, tmp_path):
     own = deploy()
