@@ -60,10 +60,13 @@ impl FailureLog {
         }
     }
 
-    /// Learns of the failures that a peer reports.
-    pub fn merge(&mut self, failures: &[LeaderFailure]) {
-        for failure in failures.iter().filter(|failure| failure.ago_ms < MEMORY_MS) {
-            self.add_leader(*failure);
+    /// Learns of the failures that a peer reported `delay_ms` ago.
+    pub fn merge(&mut self, failures: &[LeaderFailure], delay_ms: u64) {
+        for failure in failures {
+            let ago_ms = failure.ago_ms.saturating_add(delay_ms);
+            if ago_ms < MEMORY_MS {
+                self.add_leader(LeaderFailure { ago_ms, ..*failure });
+            }
         }
     }
 
@@ -111,11 +114,11 @@ mod tests {
         witness.tick(1000, Some((1, 7)));
         witness.tick(9000, Some((1, 7)));
         let mut restarted = FailureLog::default();
-        restarted.merge(&witness.leader_failures());
+        restarted.merge(&witness.leader_failures(), 2000);
         let expected = LeaderFailure {
             server: 1,
             epoch: 7,
-            ago_ms: 8000,
+            ago_ms: 10_000,
         };
         assert_eq!(restarted.leader_failures(), [expected]);
 

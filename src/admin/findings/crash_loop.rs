@@ -20,8 +20,13 @@ impl FindingList {
     }
 
     fn failing_leaders(&mut self, servers: &[SurveyedServer]) {
-        let by_epoch: BTreeMap<u32, &LeaderFailure> = statuses(servers)
+        let mut reports: Vec<&LeaderFailure> = statuses(servers)
             .flat_map(|status| &status.symptoms.leader_failures)
+            .collect();
+        // A report that was passed on lags, so the oldest of each epoch is kept.
+        reports.sort_by_key(|failure| failure.ago_ms);
+        let by_epoch: BTreeMap<u32, &LeaderFailure> = reports
+            .into_iter()
             .map(|failure| (failure.epoch, failure))
             .collect();
         let ages_ms: Vec<u64> = by_epoch.values().map(|failure| failure.ago_ms).collect();

@@ -48,15 +48,15 @@ impl HealthMonitor {
         let mut responses = query
             .map(|query| query.collect(Duration::ZERO))
             .unwrap_or_default();
-        self.note_failures(&own, &responses);
+        let elapsed_ms = stats.uptime_ms - own.uptime_ms;
+        self.note_failures(&own, &responses, elapsed_ms);
 
         let report = if own.serving && own.leads() {
             let listed = membership::servers(&own.membership);
-            let span_ms = stats.uptime_ms - own.uptime_ms;
             responses.insert(own.id, PeerResponse::Value(own));
             // The peers have usually responded at once, but a late tick admits later responses.
             EnsembleReport {
-                span_ms: span_ms.saturating_sub(TICK_MS),
+                span_ms: elapsed_ms.saturating_sub(TICK_MS),
                 ..ensemble_report(listed, &responses)
             }
         } else {
@@ -85,10 +85,11 @@ impl HealthMonitor {
         self.started = Some((own, query));
     }
 
-    fn note_failures(&mut self, own: &ServerStatus, responses: &PeerStatuses) {
+    fn note_failures(&mut self, own: &ServerStatus, responses: &PeerStatuses, elapsed_ms: u64) {
         for (id, response) in responses {
             if let PeerResponse::Value(status) = response {
-                self.failures.merge(&status.symptoms.leader_failures);
+                self.failures
+                    .merge(&status.symptoms.leader_failures, elapsed_ms);
                 if let Some(instance) = &status.instance_id {
                     self.failures.note_instance(*id, instance);
                 }
