@@ -9,6 +9,7 @@ use super::segment;
 use super::snapshot;
 use super::superblock::{FILE_NAME, Superblock};
 use falconer_wire::zxid::Zxid;
+use std::ops::Range;
 
 /// The bulk writes that the host may slow down in favour of the log.
 #[doc(hidden)]
@@ -40,24 +41,6 @@ pub enum LogJob {
 }
 
 impl LogJob {
-    pub(super) fn release(slot: u32) -> LogJob {
-        LogJob::PrepareSegment {
-            slot,
-            bytes: 0,
-            from: 0,
-            to: 0,
-        }
-    }
-
-    pub(super) fn recreate(slot: u32, bytes: u64) -> LogJob {
-        LogJob::PrepareSegment {
-            slot,
-            bytes,
-            from: 0,
-            to: 0,
-        }
-    }
-
     /// Runs the job to completion.
     pub fn run<D: Disk>(&self, disk: &D) -> Result<(), Errno> {
         match self {
@@ -89,12 +72,61 @@ impl LogJob {
             }
         }
     }
+}
+
+/// A [`LogJob`] as the journal keeps it, with one variant for each kind of work.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum SpaceJob {
+    /// Zero-fills a part of the file of the slot that the superblock will count next.
+    Create {
+        slot: u32,
+        part: Range<u64>,
+    },
+    /// Allocates a part of a released slot again.
+    Refill {
+        slot: u32,
+        part: Range<u64>,
+    },
+    /// Returns a slot's disk space to the file system.
+    Release {
+        slot: u32,
+    },
+    /// Creates the missing file of a released slot.
+    Recreate {
+        slot: u32,
+    },
+    WriteSuperblock(Box<Superblock>),
+    RemoveSnapshot {
+        zxid: Zxid,
+    },
+}
+
+impl SpaceJob {
+    pub(super) fn to_log_job(&self, segment_bytes: u64) -> LogJob {
+        let prepare = |slot, bytes, part: Range<u64>| LogJob::PrepareSegment {
+            slot,
+            bytes,
+            from: part.start,
+            to: part.end,
+        };
+        match self.clone() {
+            SpaceJob::Create { slot, part } => prepare(slot, segment_bytes, part),
+            SpaceJob::Refill { slot, part } => prepare(slot, 0, part),
+            SpaceJob::Release { slot } => prepare(slot, 0, 0..0),
+            SpaceJob::Recreate { slot } => prepare(slot, segment_bytes, 0..0),
+            SpaceJob::WriteSuperblock(superblock) => LogJob::WriteSuperblock(superblock),
+            SpaceJob::RemoveSnapshot { zxid } => LogJob::RemoveSnapshot { zxid },
+        }
+    }
 
     pub(super) fn file_name(&self) -> String {
         match self {
-            LogJob::PrepareSegment { slot, .. } => segment::file_name(*slot),
-            LogJob::WriteSuperblock(_) => FILE_NAME.to_string(),
-            LogJob::RemoveSnapshot { zxid } => snapshot::file_name(*zxid),
+            SpaceJob::Create { slot, .. }
+            | SpaceJob::Refill { slot, .. }
+            | SpaceJob::Release { slot }
+            | SpaceJob::Recreate { slot } => segment::file_name(*slot),
+            SpaceJob::WriteSuperblock(_) => FILE_NAME.to_string(),
+            SpaceJob::RemoveSnapshot { zxid } => snapshot::file_name(*zxid),
         }
     }
 }

@@ -143,7 +143,7 @@ impl Journal {
 
     /// Returns the oldest position that [`super::feed::read`] can start from.
     pub fn log_base(&self) -> LogPosition {
-        self.space.base().unwrap_or(self.appended)
+        self.space.slots().base().unwrap_or(self.appended)
     }
 
     /// Returns a map of the current log, for [`super::feed::read`] on another thread.
@@ -171,10 +171,7 @@ impl Journal {
 
     /// Returns the zxid after which every change can be rebuilt.
     pub(crate) fn history_base(&self) -> Zxid {
-        self.space
-            .history_starts()
-            .next()
-            .unwrap_or(self.space.floor())
+        self.space.history_base()
     }
 
     /// Returns whether a batch of any size can be appended: no write is in flight, the log is not
@@ -187,8 +184,8 @@ impl Journal {
     /// Returns whether a frame, followed by a durability mark, fits in the current segment. Any
     /// frame fits in an empty one, whose file it may extend.
     fn fits(&self, frame_bytes: u64) -> bool {
-        self.space.current().is_some()
-            && !self.space.is_newest_missing()
+        self.space.slots().current().is_some()
+            && !self.space.slots().is_newest_missing()
             && (self.end == FIRST_FRAME
                 || self.end + frame_bytes + BLOCK <= self.space.segment_bytes())
     }
@@ -270,6 +267,7 @@ impl Journal {
         } else {
             *self
                 .space
+                .slots()
                 .current()
                 .expect("the frame fits in the current segment")
         };
@@ -343,7 +341,8 @@ impl Journal {
         batches: Option<LogWriteBuffer>,
         out: &mut Vec<JournalEffect>,
     ) {
-        let block = LogWriteBuffer::Block(Arc::new(segment.block_after(self.space.previous())));
+        let block =
+            LogWriteBuffer::Block(Arc::new(segment.block_after(self.space.slots().previous())));
         self.issue(LogWriteKind::Header(batches), segment, 0, block, out);
     }
 
@@ -355,7 +354,7 @@ impl Journal {
         self.space.on_missing_files(files);
 
         // A segment becomes obsolete only once it has a successor, and an idle log starts none.
-        if self.space.is_newest_missing() && self.ready() {
+        if self.space.slots().is_newest_missing() && self.ready() {
             let segment = self.rotate();
             self.unmarked_since_ms = None;
             self.write_header(&segment, None, out);
@@ -445,7 +444,11 @@ impl Journal {
             LogWriteKind::Header(None) => self.space.begun(),
             LogWriteKind::Header(Some(frame)) => {
                 self.space.begun();
-                let segment = *self.space.current().expect("the segment was just started");
+                let segment = *self
+                    .space
+                    .slots()
+                    .current()
+                    .expect("the segment was just started");
                 self.issue(LogWriteKind::Batches, &segment, self.end, frame, out);
             }
             LogWriteKind::Mark => self.unmarked_since_ms = None,
@@ -617,6 +620,7 @@ impl Journal {
         if idle && self.in_flight.is_none() {
             let segment = *self
                 .space
+                .slots()
                 .current()
                 .expect("an unmarked batch is in the current segment");
             let here = LogLocation {
@@ -700,6 +704,21 @@ impl Journal {
             }
         }
         self.start_due_job(now_ms, out);
+    }
+
+    /// Panics if the state is inconsistent. For the simulator and tests.
+    #[doc(hidden)]
+    pub fn assert_invariants(&self) {
+        self.space.assert_invariants();
+        assert!(
+            self.durable.zxid <= self.appended.zxid,
+            "a batch is durable before it was appended"
+        );
+
+        if let Some(flight) = self.in_flight.as_ref().filter(|flight| !flight.void) {
+            let current = self.space.slots().current().map(|segment| segment.slot);
+            assert_eq!(Some(flight.slot), current, "a write left its segment");
+        }
     }
 
     fn start_due_job(&mut self, now_ms: u64, out: &mut Vec<JournalEffect>) {

@@ -46,6 +46,7 @@ pub mod initial;
 pub mod inspect;
 mod job;
 pub mod journal;
+mod kept_snapshots;
 mod load;
 pub mod loss;
 #[doc(hidden)]
@@ -64,6 +65,7 @@ mod scan;
 mod scanned;
 mod schedule;
 pub mod segment;
+mod slot_table;
 mod slots;
 pub mod snapshot;
 pub mod space;

@@ -1,5 +1,6 @@
-//! Disk space management for the log: slot allocation, segment reuse, snapshot retention and the
-//! background jobs for them.
+//! Decides when the log gets or gives up disk space, and runs the background jobs for that and for
+//! the superblock. [`SlotTable`] has the state of the slots, and [`KeptSnapshots`] that of the
+//! snapshot files.
 //!
 //! One job runs at a time; the event loop executes it and reports the result. A segment is reused
 //! only after the record that makes it obsolete is on stable storage: a superblock, or the header
@@ -8,21 +9,20 @@
 use super::disk::Errno;
 use super::error::DiskFailure;
 use super::feed::LogReaderMap;
-use super::job::{DeferrableWrites, LogJob};
+use super::job::{DeferrableWrites, LogJob, SpaceJob};
+use super::kept_snapshots::KeptSnapshots;
 use super::missing::MissingFiles;
 use super::recovery::RecoveredLog;
-use super::release;
 use super::retention::HistoryRetention;
 use super::room::DiskRoom;
-use super::scan::LogSegment;
 use super::schedule::{SnapshotFacts, SnapshotSchedule};
 use super::segment::{SLOTS_MAX, SegmentHeader};
+use super::slot_table::SlotTable;
 use super::snapshot::SnapshotPointer;
 use super::superblock::{AckWatermark, EpochPromise, SEEN_MAX, Superblock};
 use super::verify::LogGrowth;
 use falconer_wire::batch::{BatchHeader, LogPosition};
 use falconer_wire::zxid::Zxid;
-use std::collections::{BTreeSet, VecDeque};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use super::config::LogConfig;
@@ -51,23 +51,8 @@ pub(super) struct LogSpace {
     seed: u128,
     /// The superblock on stable storage.
     superblock: Superblock,
-    /// Segments of the log, oldest first. The last is the one being written.
-    segments: VecDeque<LogSegment>,
-    /// True if the last segment was truncated. It accepts no more frames, and the truncated ones
-    /// stay in the file.
-    sealed: bool,
-    /// Slots of truncated segments. Recovery would still use them until the next segment header is
-    /// durable, so they must not be reused.
-    truncated: Vec<u32>,
-    /// Sequence number for the next segment if `segments` is empty.
-    sequence: u64,
-    blank: BTreeSet<u32>,
-    /// Slots without disk space, which must be refilled before they are used.
-    released: BTreeSet<u32>,
-    /// One of those, and the offset up to which it is refilled.
-    refilling: Option<(u32, u64)>,
-    /// Slots whose files another program has deleted. Each stays in its place until it is recreated.
-    missing: BTreeSet<u32>,
+    slots: SlotTable,
+    snapshots: KeptSnapshots,
     is_superblock_missing: bool,
     room: DiskRoom,
     /// The expected size of the next snapshot.
@@ -77,7 +62,7 @@ pub(super) struct LogSpace {
     /// See `Journal::set_reserve_in_use`.
     is_reserve_in_use: bool,
     generation: u64,
-    job: Option<LogJob>,
+    job: Option<SpaceJob>,
     /// When to repeat `job`, which was refused for lack of a resource.
     repeat_at_ms: Option<u64>,
     /// The last attempt of `job` was refused.
@@ -90,13 +75,8 @@ pub(super) struct LogSpace {
     seen: Option<[AckWatermark; SEEN_MAX]>,
     /// Lagging peers still need the batches after this zxid.
     retained: Option<Zxid>,
-    /// A learner is fetching the snapshot with this zxid.
-    sent: Option<Zxid>,
-    history: HistoryRetention,
     /// A complete local snapshot that the superblock does not reference yet.
     unreferenced_snapshot: Option<SnapshotPointer>,
-    snapshots: VecDeque<Zxid>,
-    remove: VecDeque<Zxid>,
     pub schedule: SnapshotSchedule,
     /// True if a snapshot is due immediately: recovery could not use the newest one, a needed
     /// file is missing, or the last attempt found the disk full.
@@ -116,19 +96,8 @@ impl LogSpace {
             config,
             seed,
             superblock: recovered.superblock,
-            segments: recovered.segments.iter().cloned().collect(),
-            sealed: false,
-            truncated: Vec::new(),
-            sequence: 1,
-            blank: recovered
-                .blank
-                .iter()
-                .copied()
-                .filter(|slot| !recovered.released.contains(slot))
-                .collect(),
-            released: recovered.released.iter().copied().collect(),
-            refilling: None,
-            missing: BTreeSet::new(),
+            slots: SlotTable::new(recovered),
+            snapshots: KeptSnapshots::new(recovered),
             is_superblock_missing: false,
             room: DiskRoom::default(),
             tree_bytes: 0,
@@ -143,11 +112,7 @@ impl LogSpace {
             install: None,
             seen: None,
             retained: None,
-            sent: None,
-            history: HistoryRetention::default(),
             unreferenced_snapshot: None,
-            snapshots: recovered.snapshots.iter().copied().collect(),
-            remove: recovered.garbage.iter().copied().collect(),
             schedule: SnapshotSchedule::new(config, recovered.since, seed),
             overdue: recovered.fell_back.is_some(),
             segment_refused: false,
@@ -164,25 +129,8 @@ impl LogSpace {
         &self.superblock
     }
 
-    /// Returns the segment being written.
-    pub(super) fn current(&self) -> Option<&SegmentHeader> {
-        self.segments
-            .back()
-            .filter(|_| !self.sealed)
-            .map(|segment| &segment.header)
-    }
-
-    /// Returns the segment before the newest one.
-    pub(super) fn previous(&self) -> Option<&SegmentHeader> {
-        self.segments
-            .iter()
-            .nth_back(1)
-            .map(|segment| &segment.header)
-    }
-
-    /// Returns the position at which the oldest segment starts.
-    pub(super) fn base(&self) -> Option<LogPosition> {
-        self.segments.front().map(|segment| segment.header.base)
+    pub(super) fn slots(&self) -> &SlotTable {
+        &self.slots
     }
 
     /// Returns the zxid of the superblock's snapshot.
@@ -193,7 +141,7 @@ impl LogSpace {
     /// Returns the zxid that recovery would start from if the newest snapshot were unreadable. Zero
     /// means the empty state.
     fn fallback(&self) -> Zxid {
-        let before = self.snapshots.iter().rev().nth(1).copied();
+        let before = self.snapshots.previous();
         // A snapshot that replaced the log has no fallback.
         before.unwrap_or(if self.superblock.log_floor > 0 {
             self.floor()
@@ -211,48 +159,39 @@ impl LogSpace {
     /// Counts the blank slots, plus up to `READY_SLOTS` segments that hold nothing after `zxid`.
     fn slots_before(&self, zxid: Zxid) -> usize {
         let superfluous = self
-            .segments
+            .slots
+            .segments()
             .iter()
             .skip(1)
             .take(READY_SLOTS)
             .take_while(|next| next.header.base.zxid <= zxid);
-        self.blank.len() + superfluous.count()
+        self.slots.blank_count() + superfluous.count()
     }
 
-    /// Allocates the next segment. It prefers a blank slot to the oldest obsolete segment, to
-    /// retain as much history as possible.
+    /// Starts the next segment, which continues from `base`.
     pub(super) fn take(&mut self, base: LogPosition) -> SegmentHeader {
         assert!(self.available() > 0, "the journal is not ready");
-        let slot = self
-            .blank
-            .pop_first()
-            .unwrap_or_else(|| self.segments.pop_front().expect("available").header.slot);
-        // The host creates a missing file when it writes the header.
-        self.missing.remove(&slot);
         self.generation += 1;
+
         let mut salted = [0; 24];
         salted[..16].copy_from_slice(&self.seed.to_le_bytes());
         salted[16..].copy_from_slice(&self.generation.to_le_bytes());
-        let last = self.segments.back().map(|last| last.header);
-        let header = SegmentHeader {
+
+        self.slots.take(|slot, sequence, previous| SegmentHeader {
             cluster: self.superblock.cluster,
             server: self.superblock.server,
-            sequence: last.map_or(self.sequence, |last| last.sequence + 1),
+            sequence,
             generation: self.generation,
             salt: xxh3_64(&salted),
             base,
-            previous: last.map_or(0, |last| last.generation),
+            previous,
             slot,
-        };
-        self.segments.push_back(LogSegment::new(header));
-        self.sealed = false;
-        header
+        })
     }
 
-    /// Records that the newest segment's header is durable, which frees the slots of truncated
-    /// segments.
+    /// Records that the newest segment's header is durable.
     pub(super) fn begun(&mut self) {
-        self.blank.extend(self.truncated.drain(..));
+        self.slots.free_truncated();
     }
 
     /// Truncates the log so that it ends at `to`.
@@ -266,31 +205,17 @@ impl LogSpace {
                 .is_none_or(|pointer| pointer.position.zxid <= to.zxid),
             "cannot truncate the log before a completed snapshot"
         );
-        while let Some(last) = self
-            .segments
-            .pop_back_if(|last| last.header.base.zxid >= to.zxid)
-        {
-            assert!(
-                last.header.base.zxid > to.zxid || last.header.base == to,
-                "the truncation point is not in this log"
-            );
-            self.truncated.push(last.header.slot);
-            self.sequence = last.header.sequence;
-        }
-        self.sealed = true;
+        self.slots.truncate(to);
     }
 
     /// Records that the frame at `offset` of the current segment follows the batch `after`.
     pub(super) fn note(&mut self, after: LogPosition, offset: u64) {
-        self.segments
-            .back_mut()
-            .expect("a segment is being written")
-            .note(after, offset);
+        self.slots.note_frame(after, offset);
     }
 
     pub(super) fn reader_map(&self, durable: LogPosition) -> LogReaderMap {
         LogReaderMap {
-            segments: self.segments.iter().cloned().collect(),
+            segments: self.slots.segments().iter().cloned().collect(),
             segment_bytes: self.segment_bytes(),
             durable,
         }
@@ -298,19 +223,13 @@ impl LogSpace {
 
     /// See `Journal::on_missing_files`.
     pub(super) fn on_missing_files(&mut self, files: &MissingFiles) {
-        self.missing.extend(&files.slots);
+        for slot in &files.slots {
+            self.slots.on_missing(*slot);
+        }
         self.is_superblock_missing |= !files.superblocks.is_empty();
 
-        let mut needed = self.segments.iter().skip(self.obsolete_segments());
-        let lacks_segment = needed.any(|segment| self.missing.contains(&segment.header.slot));
-        self.overdue |= lacks_segment || files.snapshot == Some(self.floor());
-    }
-
-    /// Returns whether the file of the newest segment is missing.
-    pub(super) fn is_newest_missing(&self) -> bool {
-        self.segments
-            .back()
-            .is_some_and(|last| self.missing.contains(&last.header.slot))
+        let floor = self.floor();
+        self.overdue |= self.slots.lacks_needed_segment(floor) || files.snapshot == Some(floor);
     }
 
     /// See `Journal::retain`.
@@ -320,7 +239,7 @@ impl LogSpace {
 
     /// See `Journal::retain_snapshot`.
     pub(super) fn retain_snapshot(&mut self, zxid: Option<Zxid>) {
-        self.sent = zxid;
+        self.snapshots.set_sent(zxid);
     }
 
     pub(super) fn set_room(&mut self, room: DiskRoom) {
@@ -355,19 +274,12 @@ impl LogSpace {
 
     /// Returns whether files are being removed or released.
     pub(super) fn is_freeing(&self) -> bool {
-        let is_release = matches!(
-            self.job,
-            Some(LogJob::PrepareSegment {
-                bytes: 0,
-                to: 0,
-                ..
-            })
-        );
-        is_release || self.is_removing()
+        matches!(self.job, Some(SpaceJob::Release { .. })) || self.is_removing()
     }
 
     fn is_removing(&self) -> bool {
-        !self.remove.is_empty() || matches!(self.job, Some(LogJob::RemoveSnapshot { .. }))
+        !self.snapshots.removals().is_empty()
+            || matches!(self.job, Some(SpaceJob::RemoveSnapshot { .. }))
     }
 
     /// See `Journal::remove_old_snapshots`.
@@ -385,7 +297,7 @@ impl LogSpace {
         let missing = self
             .config
             .snapshots_retained
-            .saturating_sub(self.snapshots.len()) as u64
+            .saturating_sub(self.snapshots.count()) as u64
             + 1;
         !self.snapshot_refused
             && self.room.fits(
@@ -401,33 +313,27 @@ impl LogSpace {
         is_short && self.room.holds_snapshots
     }
 
-    /// Returns the number of slots that have their disk space.
-    fn allocated_slots(&self) -> u32 {
-        self.superblock.slots - self.released.len() as u32
-    }
-
     /// Returns the number of segments that lie entirely before the snapshot.
     fn obsolete_segments(&self) -> usize {
-        self.segments
-            .partition_point(|segment| segment.header.base.zxid <= self.floor())
-            .saturating_sub(1)
+        self.slots.segments_before(self.floor())
     }
 
     /// See `Journal::retain_history`.
     pub(super) fn retain_history(&mut self, keep_ms: u64, bytes_max: u64) {
-        self.history = HistoryRetention::new(
-            keep_ms,
-            (bytes_max / self.segment_bytes()).min(SLOTS_MAX.into()) as u32,
-        );
+        let slots_max = (bytes_max / self.segment_bytes()).min(SLOTS_MAX.into()) as u32;
+        self.snapshots
+            .set_history(HistoryRetention::new(keep_ms, slots_max));
     }
 
-    /// Returns the zxids from which the log can be applied, in order: 0 if it is complete, and
-    /// those of the snapshots.
-    pub(super) fn history_starts(&self) -> impl Iterator<Item = Zxid> {
-        let base = self.base().map_or(self.floor(), |base| base.zxid);
-        std::iter::once(Zxid::ZERO)
-            .chain(self.snapshots.iter().copied())
-            .filter(move |zxid| *zxid >= base)
+    /// Returns the zxid at which the log starts.
+    fn log_start(&self) -> Zxid {
+        self.slots.base().map_or(self.floor(), |base| base.zxid)
+    }
+
+    /// See `Journal::history_base`.
+    pub(super) fn history_base(&self) -> Zxid {
+        let mut starts = self.snapshots.history_starts(self.log_start());
+        starts.next().unwrap_or(self.floor())
     }
 
     /// Counts an appended batch towards the next snapshot.
@@ -490,7 +396,7 @@ impl LogSpace {
         let names =
             [self.install, self.superblock.snapshot].map(|named| named.map(|p| p.position.zxid));
         if !names.contains(&Some(pointer.position.zxid)) {
-            self.remove.push_back(pointer.position.zxid);
+            self.snapshots.discard(pointer.position.zxid);
         }
     }
 
@@ -502,8 +408,8 @@ impl LogSpace {
             .is_some_and(|own| own.position.zxid == zxid);
         zxid > self.floor()
             && !named_like_ours
-            && !self.remove.contains(&zxid)
-            && self.job != Some(LogJob::RemoveSnapshot { zxid })
+            && !self.snapshots.removals().contains(&zxid)
+            && self.job != Some(SpaceJob::RemoveSnapshot { zxid })
     }
 
     /// See `Journal::install`.
@@ -531,7 +437,7 @@ impl LogSpace {
             "cannot change the cluster id of a non-empty log"
         );
         if self.promise.is_none()
-            && !matches!(self.job, Some(LogJob::WriteSuperblock(_)))
+            && !matches!(self.job, Some(SpaceJob::WriteSuperblock(_)))
             && promise == last
         {
             return true;
@@ -550,7 +456,7 @@ impl LogSpace {
 
     /// Returns whether the watermarks are durable and no superblock write is in flight.
     pub(super) fn is_written_down(&self) -> bool {
-        self.seen.is_none() && !matches!(self.job, Some(LogJob::WriteSuperblock(_)))
+        self.seen.is_none() && !matches!(self.job, Some(SpaceJob::WriteSuperblock(_)))
     }
 
     /// Returns whether the log is about to be replaced, which blocks appends.
@@ -573,7 +479,7 @@ impl LogSpace {
     /// and schedules a retry.
     pub(super) fn snapshot_refused(&mut self, now_ms: u64) {
         self.schedule.on_cancelled();
-        self.sent = None;
+        self.snapshots.set_sent(None);
         self.overdue = true;
         self.snapshot_refused = true;
         self.retry_at_ms = now_ms + self.config.retry_ms;
@@ -608,10 +514,11 @@ impl LogSpace {
         {
             return None;
         }
-        self.job.clone()
+        let job = self.job.as_ref()?;
+        Some(job.to_log_job(self.segment_bytes()))
     }
 
-    fn next_job(&mut self, durable_zxid: Zxid, now_ms: u64) -> Option<LogJob> {
+    fn next_job(&mut self, durable_zxid: Zxid, now_ms: u64) -> Option<SpaceJob> {
         // After a crash, a snapshot that is ahead of the durable log would look like a lost log.
         let arrived = self
             .unreferenced_snapshot
@@ -644,7 +551,7 @@ impl LogSpace {
             }
 
             let seen = self.seen.take().unwrap_or(self.superblock.seen);
-            return Some(LogJob::WriteSuperblock(Box::new(Superblock {
+            return Some(SpaceJob::WriteSuperblock(Box::new(Superblock {
                 slots,
                 snapshot,
                 log_floor,
@@ -653,50 +560,23 @@ impl LogSpace {
             })));
         }
 
-        if let Some(zxid) = self.remove.pop_front() {
-            return Some(LogJob::RemoveSnapshot { zxid });
+        if let Some(zxid) = self.snapshots.take_removal() {
+            return Some(SpaceJob::RemoveSnapshot { zxid });
         }
+
+        let floor = self.floor();
+        let recreate = |slot| SpaceJob::Recreate { slot };
         // Missing slots are refilled one at a time, because the log can use the others meanwhile.
         self.release_slot()
             .or_else(|| self.remove_oldest_snapshot())
-            .or_else(|| self.recreate_released_slot())
+            .or_else(|| self.slots.take_missing_released().map(recreate))
             .or_else(|| self.wants_slot(now_ms).then(|| self.prepare_slot())?)
-            .or_else(|| self.release_missing_slot())
-    }
-
-    fn recreate_released_slot(&mut self) -> Option<LogJob> {
-        let slot = *self.missing.intersection(&self.released).next()?;
-        self.missing.remove(&slot);
-        self.refilling.take_if(|(refilled, _)| *refilled == slot);
-        Some(LogJob::recreate(slot, self.segment_bytes()))
-    }
-
-    /// Gives up a slot whose file is missing, once the log does not need it.
-    fn release_missing_slot(&mut self) -> Option<LogJob> {
-        if self.missing.is_empty() {
-            return None;
-        }
-
-        // The segments before a gap are of no use either.
-        let mut obsolete = self.segments.range(..self.obsolete_segments());
-        if let Some(gap) = obsolete.rposition(|segment| self.missing.contains(&segment.header.slot))
-        {
-            self.blank.extend(
-                self.segments
-                    .drain(..=gap)
-                    .map(|segment| segment.header.slot),
-            );
-        }
-
-        let slot = *self.missing.intersection(&self.blank).next()?;
-        self.blank.remove(&slot);
-        self.released.insert(slot);
-        self.recreate_released_slot()
+            .or_else(|| self.slots.take_missing_obsolete(floor).map(recreate))
     }
 
     /// Gives up an old snapshot before a needed segment or the next snapshot fails for lack of its
     /// space.
-    fn remove_oldest_snapshot(&mut self) -> Option<LogJob> {
+    fn remove_oldest_snapshot(&mut self) -> Option<SpaceJob> {
         let is_short = if self.available() < READY_SLOTS {
             self.room.holds_snapshots
                 && !self.room.fits(
@@ -708,27 +588,24 @@ impl LogSpace {
         };
         // A snapshot is overdue if the current one is corrupt, and an older one then holds the
         // state.
-        let has_spare = self.snapshots.len() > 1 && !self.overdue;
-        self.snapshots
-            .pop_front_if(|_| is_short && has_spare)
-            .map(|zxid| LogJob::RemoveSnapshot { zxid })
+        if !is_short || self.overdue {
+            return None;
+        }
+        let zxid = self.snapshots.take_oldest()?;
+        Some(SpaceJob::RemoveSnapshot { zxid })
     }
 
     /// Gives up a blank slot or the oldest segment if a snapshot needs the space, and the log can
     /// do without.
-    fn release_slot(&mut self) -> Option<LogJob> {
-        let has_surplus = self.allocated_slots() > self.config.slots
-            && self.blank.len() + self.obsolete_segments() > READY_SLOTS;
+    fn release_slot(&mut self) -> Option<SpaceJob> {
+        let has_surplus = self.slots.allocated_count() > self.config.slots
+            && self.slots.blank_count() + self.obsolete_segments() > READY_SLOTS;
         if !has_surplus || !self.starves_snapshots() {
             return None;
         }
         falconer_wire::mark!("log segment released for a snapshot");
-        let slot = self
-            .blank
-            .pop_last()
-            .or_else(|| self.segments.pop_front().map(|segment| segment.header.slot))?;
-        self.released.insert(slot);
-        Some(LogJob::release(slot))
+        let slot = self.slots.release()?;
+        Some(SpaceJob::Release { slot })
     }
 
     /// Returns whether the log needs another slot, or should have one to keep history.
@@ -737,9 +614,9 @@ impl LogSpace {
         // slot.
         let few_before = |zxid| {
             self.slots_before(zxid) == 0
-                || self.slots_before(zxid) + self.truncated.len() < READY_SLOTS
+                || self.slots_before(zxid) + self.slots.truncated_count() < READY_SLOTS
         };
-        let slots = self.allocated_slots();
+        let slots = self.slots.allocated_count();
         let kept = self
             .retained
             .map_or(self.floor(), |after| after.min(self.floor()));
@@ -748,15 +625,15 @@ impl LogSpace {
             || (self.obsolete_segments() as u64) < peer_slots)
             && few_before(kept);
         let for_fallback = slots < self.config.slots_for_fallback && few_before(self.fallback());
-        let for_history = slots < self.history.slots_max()
+        let for_history = slots < self.snapshots.history_slots_max()
             && self
-                .history
-                .retained_from(self.history_starts(), now_ms)
+                .snapshots
+                .history_retained_from(self.log_start(), now_ms)
                 .is_some_and(few_before);
         let is_needed = slots < self.config.slots
             || few_before(self.floor())
             || self.prepared > 0
-            || self.refilling.is_some();
+            || self.slots.refilling().is_some();
         let is_refused = self.segment_refused && now_ms < self.retry_at_ms;
         !is_refused
             && (is_needed || ((for_peers || for_fallback || for_history) && self.may_grow()))
@@ -764,7 +641,7 @@ impl LogSpace {
 
     /// Returns the next step in refilling a released slot, or else in adding one. The host refuses
     /// a new file while its reserve is in use.
-    fn prepare_slot(&self) -> Option<LogJob> {
+    fn prepare_slot(&self) -> Option<SpaceJob> {
         let step = self
             .config
             .prepare_bytes
@@ -773,23 +650,18 @@ impl LogSpace {
             } else {
                 1
             });
-        let released = self
-            .released
-            .first()
-            .filter(|_| self.prepared == 0 && !self.is_reserve_in_use);
-        let (slot, bytes, from) = match self
-            .refilling
-            .or(released.map(|slot| (*slot, release::KEPT_BYTES)))
-        {
-            Some((slot, from)) => (slot, 0, from),
-            None => (self.superblock.slots, self.segment_bytes(), self.prepared),
-        };
-        (slot < SLOTS_MAX).then(|| LogJob::PrepareSegment {
-            slot,
-            bytes,
-            from,
-            to: self.segment_bytes().min(from.saturating_add(step)),
-        })
+        let part_from = |from: u64| from..self.segment_bytes().min(from.saturating_add(step));
+
+        let may_start_refill = self.prepared == 0 && !self.is_reserve_in_use;
+        let released = self.slots.first_released().filter(|_| may_start_refill);
+        if let Some((slot, from)) = self.slots.refilling().or(released) {
+            let part = part_from(from);
+            return Some(SpaceJob::Refill { slot, part });
+        }
+
+        let slot = self.superblock.slots;
+        let part = part_from(self.prepared);
+        (slot < SLOTS_MAX).then_some(SpaceJob::Create { slot, part })
     }
 
     /// Handles the result of the running job. An error is fatal.
@@ -802,44 +674,41 @@ impl LogSpace {
         let was_refused = std::mem::take(&mut self.is_job_refused);
         match (&job, result) {
             // Another program has deleted the file of a released slot, or of the next one.
-            (&LogJob::PrepareSegment { slot, bytes: 0, .. }, Err(Errno::ENOENT)) => {
-                self.missing.insert(slot);
+            (SpaceJob::Release { slot } | SpaceJob::Refill { slot, .. }, Err(Errno::ENOENT)) => {
+                self.slots.on_missing(*slot);
             }
-            (LogJob::PrepareSegment { from: 1.., .. }, Err(Errno::ENOENT)) => self.prepared = 0,
+            (SpaceJob::Create { .. }, Err(Errno::ENOENT)) if self.prepared > 0 => self.prepared = 0,
             // A slot that could not be released is still obsolete, and one that could not be
             // recreated is reported again.
-            (LogJob::PrepareSegment { to: 0, .. }, result)
+            (SpaceJob::Release { .. } | SpaceJob::Recreate { .. }, result)
                 if !result.is_err_and(Errno::is_failure) => {}
-            (
-                &LogJob::PrepareSegment {
-                    slot, bytes: 0, to, ..
-                },
-                Ok(()),
-            ) => {
+            (SpaceJob::Refill { slot, part }, Ok(())) => {
                 self.segment_refused = false;
-                self.refilling = (to < self.segment_bytes()).then_some((slot, to));
-                if self.refilling.is_none() {
-                    self.released.remove(&slot);
-                    self.blank.insert(slot);
+                if part.end < self.segment_bytes() {
+                    self.slots.on_partly_refilled(*slot, part.end);
+                } else {
+                    self.slots.on_refilled(*slot);
                 }
             }
-            (LogJob::PrepareSegment { to, .. }, Ok(())) => {
+            (SpaceJob::Create { part, .. }, Ok(())) => {
                 self.segment_refused = false;
-                self.prepared = *to;
+                self.prepared = part.end;
             }
-            (LogJob::PrepareSegment { .. }, Err(errno)) if !errno.is_failure() => {
+            (SpaceJob::Create { .. } | SpaceJob::Refill { .. }, Err(errno))
+                if !errno.is_failure() =>
+            {
                 if !self.segment_refused {
                     tracing::warn!(error = %errno, "cannot allocate a log segment; retrying");
                 }
                 self.segment_refused = true;
                 self.prepared = 0;
-                self.refilling = None;
+                self.slots.abandon_refill();
                 self.retry_at_ms = now_ms + self.config.retry_ms;
             }
-            (LogJob::WriteSuperblock(written), Ok(())) => {
+            (SpaceJob::WriteSuperblock(written), Ok(())) => {
                 return Ok(self.on_superblock_written(**written, now_ms));
             }
-            (LogJob::RemoveSnapshot { .. }, Ok(())) => {}
+            (_, Ok(())) => {}
             (_, Err(errno)) if !errno.is_failure() => {
                 if !was_refused {
                     tracing::warn!(path = job.file_name(), error = %errno, "cannot update a data file; retrying");
@@ -863,11 +732,11 @@ impl LogSpace {
         assert_eq!(written.sequence, self.superblock.sequence + 1);
         let before = std::mem::replace(&mut self.superblock, written);
         if written.slots > before.slots {
-            self.blank.insert(before.slots);
+            self.slots.add();
             self.prepared = 0;
         }
         if written.log_floor > before.log_floor {
-            self.discard_log();
+            self.slots.discard_log();
         }
         let installed = self.install.take_if(|pointer| {
             written.log_floor > before.log_floor && written.snapshot == Some(*pointer)
@@ -879,7 +748,7 @@ impl LogSpace {
             }
             // A refused local snapshot is not retried after this one, so nothing else would clear
             // the flag.
-            self.sent = None;
+            self.snapshots.set_sent(None);
             self.snapshot_refused = false;
             self.on_snapshot_referenced(pointer, 1, now_ms);
         } else if let Some(pointer) = written.snapshot.filter(|new| Some(*new) != before.snapshot) {
@@ -902,38 +771,53 @@ impl LogSpace {
     /// those of the retained history.
     fn on_snapshot_referenced(&mut self, pointer: SnapshotPointer, count: usize, now_ms: u64) {
         self.overdue = false;
-        self.snapshots.retain(|zxid| *zxid != pointer.position.zxid);
-        self.snapshots.push_back(pointer.position.zxid);
-        self.history.on_snapshot(&self.snapshots, now_ms);
-        let retained_from = self.history.retained_from(self.history_starts(), now_ms);
-        let for_history = retained_from.map_or(0, |from| {
-            self.snapshots.iter().filter(|zxid| **zxid >= from).count()
-        });
-        self.retain(count.max(for_history.min(self.history.snapshots_max())));
-    }
-
-    /// Frees all segments after the log floor has risen above them.
-    fn discard_log(&mut self) {
-        self.blank
-            .extend(self.segments.drain(..).map(|segment| segment.header.slot));
-        self.begun();
-        self.sealed = false;
-        self.sequence = 1;
+        self.snapshots.add(pointer.position.zxid, now_ms);
+        let for_history = self.snapshots.count_for_history(self.log_start(), now_ms);
+        self.retain(count.max(for_history));
     }
 
     /// Keeps the newest `count` snapshots, and the one that a learner is fetching while the log
     /// continues it and the disk has room.
     fn retain(&mut self, count: usize) {
-        let sent = self
-            .sent
-            .filter(|zxid| self.base().is_some_and(|base| base.zxid <= *zxid) && self.may_grow());
-        let (kept, removed): (Vec<Zxid>, Vec<Zxid>) = self
-            .snapshots
-            .drain(..self.snapshots.len().saturating_sub(count))
-            .partition(|zxid| Some(*zxid) == sent);
-        self.remove.extend(removed);
-        for zxid in kept {
-            self.snapshots.push_front(zxid);
+        let is_continued = |zxid: &Zxid| self.slots.base().is_some_and(|base| base.zxid <= *zxid);
+        let sent = self.snapshots.sent().filter(is_continued);
+        self.snapshots
+            .keep_newest(count, sent.filter(|_| self.may_grow()));
+    }
+
+    /// Panics if a slot has two owners, or a job would destroy what recovery reads.
+    pub(super) fn assert_invariants(&self) {
+        self.slots.assert_invariants(self.superblock.slots);
+        assert!(
+            self.log_start() <= self.floor(),
+            "the log starts after the snapshot"
+        );
+
+        let assert_unreferenced = |zxid: Zxid| {
+            let mut referenced = self.superblock.snapshot.iter().chain(&self.install);
+            assert!(
+                referenced.all(|pointer| pointer.position.zxid != zxid),
+                "the snapshot at {zxid} is removed while recovery needs it"
+            );
+        };
+        for zxid in self.snapshots.removals() {
+            assert_unreferenced(*zxid);
+        }
+
+        match &self.job {
+            Some(SpaceJob::Create { slot, .. }) => assert_eq!(*slot, self.superblock.slots),
+            Some(
+                SpaceJob::Refill { slot, .. }
+                | SpaceJob::Release { slot }
+                | SpaceJob::Recreate { slot },
+            ) => self.slots.assert_disposable(*slot),
+            Some(SpaceJob::WriteSuperblock(next)) => assert!(
+                next.snapshot_zxid() >= self.floor()
+                    && next.promised_epoch >= self.superblock.promised_epoch,
+                "the superblock moves back"
+            ),
+            Some(SpaceJob::RemoveSnapshot { zxid }) => assert_unreferenced(*zxid),
+            None => {}
         }
     }
 }

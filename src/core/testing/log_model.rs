@@ -326,6 +326,7 @@ impl<'d, D: Disk> LogTestServer<'d, D> {
         model: &mut LogModel,
         mut effects: Vec<JournalEffect>,
     ) -> Result<(), DiskFailure> {
+        self.journal.assert_invariants();
         while !effects.is_empty() {
             for effect in std::mem::take(&mut effects) {
                 match effect {
@@ -343,6 +344,7 @@ impl<'d, D: Disk> LogTestServer<'d, D> {
                         let result = write(self.disk, slot, offset, frame.bytes());
                         self.journal
                             .on_written(op, result, self.now_ms, &mut effects);
+                        self.journal.assert_invariants();
                     }
                     JournalEffect::Durable(position) => model.acked = model.count_to(position),
                     JournalEffect::Background(job) => {

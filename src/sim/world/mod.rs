@@ -530,6 +530,7 @@ impl World {
             process.release_applied();
         }
         process.pipeline.sequencer().assert_invariants();
+        process.pipeline.journal().assert_invariants();
         self.check_majority_commits(server, &process.pipeline);
         self.check_lease_closes(server, &mut process);
         self.report_durable_state(server, &mut process);
