@@ -74,7 +74,8 @@ impl Coverage {
                 _ => "corrupt".into(),
             },
         };
-        let file = dir.join(FILE);
+        // A running backup reaches its directory by a link under /proc.
+        let file = fs::read_link(dir).unwrap_or_else(|_| dir.into()).join(FILE);
         stderr_line!(
             "{}: {problem} and ignored; each range now ends at its last transaction",
             file.display()

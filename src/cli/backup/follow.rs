@@ -4,6 +4,7 @@
 use super::archive::{BackupArchive, base_name, changes_name};
 use super::coverage::{Coverage, CoveredRange, Observation};
 use super::file_error;
+use super::held_dir::{HeldDirectory, LOCK, leads_to};
 use super::http_client::{AdminServer, HttpClient};
 use super::metrics::BackupMetrics;
 use super::moment::now_ms;
@@ -24,7 +25,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -34,7 +35,6 @@ const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const FAILURE_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 const GROWING_AGE_MAX: Duration = Duration::from_secs(5);
 const BUFFER_BYTES: usize = 1 << 20;
-const LOCK: &str = "lock";
 
 /// Options that apply only with `--follow`.
 #[derive(Args, Debug)]
@@ -68,13 +68,24 @@ pub(super) struct FollowOptions {
 pub(super) fn run(
     dir: &Path,
     http: HttpClient,
+    reopen: impl FnMut() -> Option<Result<HttpClient, CliError>>,
+    options: &FollowOptions,
+    out: CommandOutput,
+) -> Result<(), CliError> {
+    let stop = private_files::stop_flag()?;
+    let dir = HeldDirectory::lock(dir)?;
+    follow(&dir, &stop, http, reopen, options, out).map_err(|error| dir.reword_error(error))
+}
+
+fn follow(
+    dir: &HeldDirectory,
+    stop: &AtomicBool,
+    http: HttpClient,
     mut reopen: impl FnMut() -> Option<Result<HttpClient, CliError>>,
     options: &FollowOptions,
     mut out: CommandOutput,
 ) -> Result<(), CliError> {
-    let stop = private_files::stop_flag()?;
-    let _lock = lock(dir)?;
-    let mut coverage = Coverage::read(dir);
+    let mut coverage = Coverage::read(dir.path());
     let metrics = BackupMetrics::new(
         coverage
             .latest()
@@ -84,7 +95,7 @@ pub(super) fn run(
         .metrics_address
         .iter()
         .try_for_each(|address| metrics.clone().serve(address))?;
-    if !clean_up(dir)? {
+    if !clean_up(dir.path())? {
         coverage = Coverage::default();
         coverage.start_range(
             http.on_any_server(|server| save_base(dir, server, &server.status()?, None, &mut out))?
@@ -93,11 +104,11 @@ pub(super) fn run(
     }
     // Comes before any write, because the disk may be full.
     let mut retention = Retention::new(options.keep);
-    retention.prune(&BackupArchive::open(dir)?, &mut coverage, &mut out)?;
-    let archive = BackupArchive::open(dir)?;
+    retention.prune(dir, &mut coverage, &mut out)?;
+    let archive = BackupArchive::open(dir.path())?;
     let source = BackupSource::new(http, archive.newest().cluster);
-    let changes = ChangesWriter::resume(&archive)?;
-    let shown = dir.display();
+    let changes = ChangesWriter::resume(dir, &archive)?;
+    let shown = dir.named().display();
     let zxid = changes.end.zxid;
     out.result(
         &json!({ "directory": shown.to_string(), "followed_from_zxid": zxid.to_string() }),
@@ -140,7 +151,10 @@ pub(super) fn run(
                     .is_none_or(|reported: Instant| reported.elapsed() >= FAILURE_REPORT_INTERVAL)
                 {
                     failure = Some(Instant::now());
-                    stderr_line!("no server can continue the backup: {why}; retrying");
+                    stderr_line!(
+                        "no server can continue the backup: {}; retrying",
+                        dir.reword(&why)
+                    );
                 }
             }
             Err(error) => return Err(error),
@@ -176,25 +190,6 @@ pub(super) fn is_growing(dir: &Path) -> bool {
     is_locked && fs::read_dir(dir).is_ok_and(|files| files.flatten().any(is_active))
 }
 
-fn lock(dir: &Path) -> Result<File, CliError> {
-    private_files::directory()
-        .recursive(true)
-        .create(dir)
-        .map_err(file_error(dir))?;
-    let lock = private_files::options()
-        .create(true)
-        .open(dir.join(LOCK))
-        .map_err(file_error(dir))?;
-    match lock.try_lock() {
-        Ok(()) => Ok(lock),
-        Err(TryLockError::WouldBlock) => Err(CliError::Failed(format!(
-            "{}: another process is writing to this backup",
-            dir.display()
-        ))),
-        Err(TryLockError::Error(error)) => Err(file_error(dir)(error)),
-    }
-}
-
 /// Deletes the downloads of killed processes. Returns true if the directory holds a snapshot.
 fn clean_up(dir: &Path) -> Result<bool, CliError> {
     let mut has_base = false;
@@ -210,7 +205,7 @@ fn clean_up(dir: &Path) -> Result<bool, CliError> {
 }
 
 struct ContinuousBackup<'a> {
-    dir: &'a Path,
+    dir: &'a HeldDirectory,
     source: BackupSource,
     changes: ChangesWriter,
     coverage: Coverage,
@@ -223,22 +218,30 @@ struct ContinuousBackup<'a> {
 
 impl ContinuousBackup<'_> {
     fn step(&mut self, options: &FollowOptions) -> Result<(), CliError> {
-        self.retention.prune(
-            &BackupArchive::open(self.dir)?,
-            &mut self.coverage,
-            &mut self.out,
-        )?;
+        self.dir.check_path();
+        self.retention
+            .prune(self.dir, &mut self.coverage, &mut self.out)?;
+
+        // Batches that are appended to a moved or deleted file would be missing from the backup.
+        if !leads_to(&self.changes.path, &self.changes.file) {
+            stderr_line!(
+                "{} was moved, deleted or replaced; downloading its transactions again",
+                self.dir.shown(&self.changes.path).display()
+            );
+            self.changes = ChangesWriter::resume(self.dir, &BackupArchive::open(self.dir.path())?)?;
+        }
+
         match self.poll() {
             Err(CliError::Gone(_)) => self.continue_after_gap()?,
             done => done?,
         }
-        if BackupArchive::open(self.dir)?.newest().age() >= options.every {
+        if BackupArchive::open(self.dir.path())?.newest().age() >= options.every {
             self.save_base()?;
             // The batches up to the new snapshot go to the old file, so that there is no gap.
             match self.poll() {
                 Err(CliError::Gone(_)) => self.continue_after_gap()?,
                 done => done.and_then(|()| {
-                    ChangesWriter::create(self.dir, self.changes.end)
+                    ChangesWriter::create(self.dir.path(), self.changes.end)
                         .map(|next| self.changes = next)
                 })?,
             }
@@ -267,7 +270,7 @@ impl ContinuousBackup<'_> {
             zxid: self.changes.end.zxid,
             time_ms,
         });
-        self.coverage.write(self.dir)?;
+        self.coverage.write(self.dir.path())?;
         self.metrics.set_complete(local_ms);
         Ok(())
     }
@@ -282,8 +285,8 @@ impl ContinuousBackup<'_> {
         );
         self.metrics.count_gap();
         self.coverage.start_range(range);
-        self.changes = ChangesWriter::create(self.dir, position)?;
-        self.coverage.write(self.dir)
+        self.changes = ChangesWriter::create(self.dir.path(), position)?;
+        self.coverage.write(self.dir.path())
     }
 
     fn save_base(&mut self) -> Result<(LogPosition, CoveredRange), CliError> {
@@ -307,23 +310,25 @@ fn confirm_current(server: &AdminServer<'_>) -> Result<bool, CliError> {
 
 /// Saves a snapshot, provided that it belongs to `cluster`.
 fn save_base(
-    dir: &Path,
+    dir: &HeldDirectory,
     server: &AdminServer<'_>,
     status: &ServerStatus,
     cluster: Option<u128>,
     out: &mut CommandOutput,
 ) -> Result<(LogPosition, CoveredRange), CliError> {
     confirm_current(server)?;
-    let (file, base, verified) = download(server, &dir.join("new"), false)?;
+    let (file, base, verified) = download(server, &dir.path().join("new"), false)?;
     if cluster.is_some_and(|cluster| cluster != base.cluster) {
         return Err(CliError::NoServer(format!(
             "{} sent a snapshot of another ensemble",
             server.url()
         )));
     }
-    let path = dir.join(base_name(verified.zxid));
+    let path = dir.path().join(base_name(verified.zxid));
     let after_ms = server.status()?.now_ms;
     publish(file, &path, true)?;
+
+    let path = dir.shown(&path);
     out.result(
         &verified.record(&path),
         format_args!(
@@ -377,9 +382,9 @@ impl ChangesWriter {
 
     /// Continues after the last valid batch, even if a snapshot is newer: the servers may still
     /// have the batches in between.
-    fn resume(archive: &BackupArchive) -> Result<ChangesWriter, CliError> {
+    fn resume(dir: &HeldDirectory, archive: &BackupArchive) -> Result<ChangesWriter, CliError> {
         if let Some((_, path)) = archive.changes.last()
-            && let Some(end) = truncate_partial_write(path)?
+            && let Some(end) = truncate_partial_write(dir, path)?
         {
             return ChangesWriter::open(path.clone(), end);
         }
@@ -430,7 +435,10 @@ impl ChangesWriter {
 
 /// Truncates the file after its last valid batch, and returns the position of that batch. The rest
 /// is downloaded again.
-fn truncate_partial_write(path: &Path) -> Result<Option<LogPosition>, CliError> {
+fn truncate_partial_write(
+    dir: &HeldDirectory,
+    path: &Path,
+) -> Result<Option<LogPosition>, CliError> {
     let mut file = ChangesFile::open(path)?;
     let mut end = None;
     loop {
@@ -438,7 +446,7 @@ fn truncate_partial_write(path: &Path) -> Result<Option<LogPosition>, CliError> 
             Ok(Some(batch)) => end = Some(batch.position()),
             Ok(None) => break,
             Err(CliError::Damaged(why)) => {
-                stderr_line!("{why}; downloading the rest again");
+                stderr_line!("{}; downloading the rest again", dir.reword(&why));
                 break;
             }
             Err(error) => return Err(error),

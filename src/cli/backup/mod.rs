@@ -15,6 +15,7 @@ mod endpoint;
 mod follow;
 mod forks;
 mod format;
+mod held_dir;
 mod history;
 mod http_client;
 mod inspect;

@@ -3,6 +3,7 @@
 use super::archive::BackupArchive;
 use super::coverage::Coverage;
 use super::file_error;
+use super::held_dir::HeldDirectory;
 use crate::error::CliError;
 use crate::output::CommandOutput;
 use falconer_runtime::logging::stderr_line;
@@ -28,28 +29,33 @@ impl Retention {
     /// Writes nothing, so it also works on a full disk.
     pub(super) fn prune(
         &mut self,
-        archive: &BackupArchive,
+        dir: &HeldDirectory,
         coverage: &mut Coverage,
         out: &mut CommandOutput,
     ) -> Result<(), CliError> {
+        let archive = BackupArchive::open(dir.path())?;
         let needed = archive
             .bases
             .iter()
             .rfind(|base| base.age() >= self.keep && !self.corrupt.contains(&base.position.zxid));
         let Some(needed) = needed else { return Ok(()) };
         let zxid = needed.position.zxid;
-        let obsolete = files_before(archive, needed.position.zxid);
+        let obsolete = files_before(&archive, needed.position.zxid);
         if obsolete.is_empty() {
             return Ok(());
         }
         if let Err(error) = needed.verify(|_| ()) {
-            stderr_line!("{error}; keeping the older files");
+            stderr_line!(
+                "{}; keeping the older files",
+                dir.reword(&error.to_string())
+            );
             self.corrupt.push(zxid);
-            return self.prune(archive, coverage, out);
+            return self.prune(dir, coverage, out);
         }
         for path in obsolete {
             std::fs::remove_file(path).map_err(file_error(path))?;
-            let file = path.display();
+            let shown = dir.shown(path);
+            let file = shown.display();
             out.result(
                 &json!({ "deleted": file.to_string() }),
                 format_args!("{file}: deleted, older than --keep"),
