@@ -179,10 +179,12 @@ pub struct Symptoms {
     pub log_wait_ms: u64,
     /// The time since the slowest event loop last ran.
     pub loop_wait_ms: u64,
-    /// The names of data files that another program has deleted, and that are still missing.
+    /// The names of data files that another program has deleted or moved, and that are still missing.
     pub missing_files: Vec<String>,
     /// Those that the server has replaced in the last day.
     pub replaced_files: Vec<String>,
+    /// The settings whose paths no longer lead to the directories that the server uses.
+    pub displaced_paths: Vec<String>,
     /// The zxid of a client that was rejected in the last minute for being ahead of this server.
     pub future_zxid: Option<Zxid>,
 }

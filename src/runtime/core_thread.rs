@@ -234,7 +234,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
             },
             sequencer,
             log: log_config(&config),
-            integrity: repair::integrity_config(&config, server.now().wall_ms),
+            integrity: repair::integrity_config(&disk, &config, server.now().wall_ms),
             recovered: &recovered,
             start: read_start_state(&*disk, &recovered)?,
             tree,

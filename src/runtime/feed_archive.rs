@@ -118,7 +118,10 @@ fn limits(server: &ServerShared, disk: &FileDisk, used_bytes: u64) -> ChangeFile
         .filter_map(size)
         .max();
     let needed_bytes = 2 * SEGMENT_BYTES as u64 + 2 * snapshot_bytes.unwrap_or(0);
-    let free_bytes = sys::room(disk.dirs().0).map_or(0, |(free_bytes, _)| free_bytes);
+    let free_bytes = disk
+        .data_dir()
+        .room()
+        .map_or(0, |(free_bytes, _)| free_bytes);
     let spare_bytes = if disk.is_reserve_in_use() {
         0
     } else {

@@ -41,7 +41,7 @@ impl Fence {
 
 /// Exits if the data, which has the id `cluster`, is fenced. Deletes the record of any other data.
 pub(crate) fn check(disk: &FileDisk, cluster: Option<u128>) {
-    let Ok(recorded) = std::fs::read(disk.path(FILE)) else {
+    let Ok(recorded) = disk.data_dir().read(FILE) else {
         return;
     };
     // A crash can leave the record empty.

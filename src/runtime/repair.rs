@@ -9,30 +9,32 @@ use crate::config::Settings;
 use crate::lifecycle::{EXIT_CORRUPT, StartError, die, give_up, restart};
 use crate::logging;
 use crate::os::files::{FileDisk, FilesError};
-use crate::os::sys;
 use falconer_core::integrity::{Corruption, IntegrityConfig, Repair};
 use falconer_core::log::disk::{Disk, Errno};
 use falconer_core::log::recovery::{self, RecoveredLog};
 use falconer_core::pipeline::LoadError;
-use std::path::Path;
 
 /// Repairs less than this far apart count as a recurrence of one fault.
 const RECURRENCE_MS: i64 = 3_600_000;
 /// A server that is outvoted again after this many repairs in a row exits.
 const IN_A_ROW_MAX: u64 = 3;
 
-/// Returns the record in a data directory, unless it is missing or unreadable.
-pub(crate) fn last_repair(data_dir: &Path) -> Option<RepairRecord> {
-    serde_json::from_slice(&std::fs::read(data_dir.join(REPAIR_FILE)).ok()?).ok()
+/// Returns the record in the data directory, unless it is missing or unreadable.
+pub(crate) fn last_repair(disk: &FileDisk) -> Option<RepairRecord> {
+    serde_json::from_slice(&disk.data_dir().read(REPAIR_FILE).ok()?).ok()
 }
 
 fn is_recent(record: &RepairRecord, wall_ms: i64) -> bool {
     (record.at_ms..record.at_ms + RECURRENCE_MS).contains(&wall_ms)
 }
 
-pub(crate) fn integrity_config(config: &Settings, wall_ms: i64) -> IntegrityConfig {
-    let was_reloaded = last_repair(&config.data.dir)
-        .is_some_and(|last| !last.quarantined && is_recent(&last, wall_ms));
+pub(crate) fn integrity_config(
+    disk: &FileDisk,
+    config: &Settings,
+    wall_ms: i64,
+) -> IntegrityConfig {
+    let was_reloaded =
+        last_repair(disk).is_some_and(|last| !last.quarantined && is_recent(&last, wall_ms));
     IntegrityConfig {
         scrub_interval_ms: config.data.scrub_interval_ms,
         was_reloaded,
@@ -58,14 +60,9 @@ fn choose(
 /// Whether each directory could hold its files twice more: once for the new copy, and once as a
 /// margin.
 fn has_room_for_quarantine(disk: &FileDisk) -> bool {
-    <[&Path; 2]>::from(disk.dirs()).into_iter().all(|dir| {
-        let files = std::fs::read_dir(dir)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .filter_map(|entry| entry.metadata().ok());
-        sys::room(dir)
-            .is_ok_and(|(free_bytes, _)| free_bytes > 2 * files.map(|file| file.len()).sum::<u64>())
+    disk.directories().iter().all(|dir| {
+        dir.room()
+            .is_ok_and(|(free_bytes, _)| free_bytes > 2 * dir.used_bytes())
     })
 }
 
@@ -76,7 +73,7 @@ pub(crate) fn restart_corrupt_server(
     allowed: Repair,
     wall_ms: i64,
 ) -> ! {
-    let last = last_repair(disk.dirs().0).unwrap_or_default();
+    let last = last_repair(disk).unwrap_or_default();
     let earlier = if is_recent(&last, wall_ms) {
         last.in_a_row
     } else {
@@ -148,17 +145,20 @@ pub(crate) fn restart_without_bad_snapshot(
     let (LoadError::Records(_), Some(snapshot)) = (&error, recovered.snapshot) else {
         return error.into();
     };
-    let path = disk.dirs().0.join(snapshot.file_name());
-    let quarantined = path.with_file_name(format!("corrupt-{}", snapshot.file_name()));
+    let dir = disk.data_dir();
+    let name = snapshot.file_name();
+    let corrupt_name = format!("corrupt-{name}");
+    let path = dir.path().join(&name);
+    let quarantined = dir.path().join(&corrupt_name);
     let has_peers = config.ensemble.as_ref().is_some_and(|ensemble| {
         ensemble.servers.len() > 1 || recovered.superblock.has_seen_peers()
     });
-    if let Err(error) = std::fs::rename(&path, &quarantined) {
+    if let Err(error) = dir.rename(&name, &dir, &corrupt_name) {
         tracing::warn!(path = %path.display(), %error, "cannot rename the corrupt snapshot");
     } else if has_peers || recovery::inspect(disk).is_ok() {
         tracing::error!(path = %quarantined.display(), %error, "renamed a corrupt snapshot");
         restart("the data will be recovered without the corrupt snapshot");
-    } else if let Err(error) = std::fs::rename(&quarantined, &path) {
+    } else if let Err(error) = dir.rename(&corrupt_name, &dir, &name) {
         tracing::warn!(
             path = %quarantined.display(),
             %error,

@@ -2,6 +2,7 @@
 //! from a number in the plan.
 
 use falconer_core::log::disk::Disk;
+use falconer_core::log::newest;
 use falconer_core::log::recovery::inspect;
 use falconer_core::log::segment::LocalHeader;
 use falconer_core::log::snapshot::zxid_of;
@@ -11,7 +12,9 @@ use falconer_wire::limits::BLOCK_BYTES;
 
 /// Returns the file and offset of each non-empty block.
 fn used_blocks(disk: &SimDisk) -> Vec<(String, u64)> {
-    let names = disk.list().unwrap_or_default();
+    let mut names = disk.list().unwrap_or_default();
+    // A corrupt record is ignored, like a missing one.
+    names.retain(|name| name != newest::FILE_NAME);
     let blocks = |name: &String| {
         let bytes = disk.contents(name);
         let used = |(_, block): &(usize, &[u8])| block.iter().any(|byte| *byte != 0);

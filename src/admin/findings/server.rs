@@ -155,6 +155,7 @@ impl FindingList {
         } else if let Some(disk) = nearly_full_disk(status) {
             self.low_disk(name, disk);
         }
+        self.displaced_paths(name, status);
         self.deleted_files(name, status);
         self.refusals(name, status.symptoms.recent_refusals);
         if is_stalled(status) {
@@ -185,6 +186,20 @@ impl FindingList {
         }
     }
 
+    fn displaced_paths(&mut self, name: &str, status: &ServerStatus) {
+        for setting in &status.symptoms.displaced_paths {
+            self.add(
+                Severity::Warning,
+                format!(
+                    "The path in {setting} of {name} no longer leads to the directory in use, so \
+                     a restart would not find its data."
+                ),
+                "Undo the move, mount or link; the server's log says where the directory is. See \
+                 docs/operating/recover-from-disaster.md#moved-directories.",
+            );
+        }
+    }
+
     fn deleted_files(&mut self, name: &str, status: &ServerStatus) {
         if !status.symptoms.missing_files.is_empty() {
             self.add(
@@ -193,19 +208,20 @@ impl FindingList {
                     "{name} lacks data files: {}.",
                     status.symptoms.missing_files.join(", ")
                 ),
-                "Keep it running: it replaces them from memory. Stop the job that deletes files \
-                 in its directories.",
+                "Keep it running: it replaces them from memory. Stop the job that deletes or \
+                 moves files in its directories.",
             );
         }
         if !status.symptoms.replaced_files.is_empty() {
             self.add(
                 Severity::Warning,
                 format!(
-                    "Another program has deleted data files of {name}, which has replaced \
-                     them: {}.",
+                    "Another program has deleted or moved data files of {name}, which has \
+                     replaced them: {}.",
                     status.symptoms.replaced_files.join(", ")
                 ),
-                "Stop that clean-up job; Falconer removes its own old files. See \
+                "Stop any clean-up job; Falconer removes its own old files. Moved files are \
+                 outdated, so do not start the server on them. See \
                  docs/operating/recover-from-disaster.md#deleted-files.",
             );
         }

@@ -99,6 +99,14 @@ pub fn recover_with(recover: &Recover, options: RebuildOptions) -> Exit {
         absent = Some(describe_missing(&disk, &salvaged));
         inspected = Ok(Ok(Box::new(salvaged.log)));
     }
+    if let Ok(Ok(found)) = &inspected
+        && let Some(other) = found.continued_in(&disk)
+    {
+        let moved = format!(
+            "these files were moved while the server ran, and its later writes are in {other}"
+        );
+        absent = Some(absent.map_or(moved.clone(), |absent| format!("{moved}; {absent}")));
+    }
     let (mut text, exit) = match (inspected, &recover.from_this_server) {
         (Ok(Ok(found)), Some(new)) => match survivor::rebuild(&disk, &found, new, options) {
             Ok(text) => (
@@ -162,10 +170,12 @@ fn describe_missing(disk: &FileDisk, salvaged: &Salvage) -> String {
         .iter()
         .map(|name| disk.path(name))
         .collect();
-    let mut text = format!(
-        "missing or truncated files: {}. Any writes in them are lost",
-        paths.join(", ")
-    );
+    let what = if salvaged.is_overwritten {
+        "a server of another ensemble has overwritten these files"
+    } else {
+        "missing or truncated files"
+    };
+    let mut text = format!("{what}: {}. Any writes in them are lost", paths.join(", "));
     if salvaged.has_later_segments {
         text += &format!(
             ". The writes after the gap cannot be applied; `falconer inspect --full --after {} \

@@ -23,8 +23,8 @@
 //!   later batch. A standalone server then refuses to start.
 //!
 //! In an ensemble, `repair` replaces corrupt batches with those of peers. `staleness` detects
-//! intact files from different points in time. `newest`, `missing` and `salvage` deal with files
-//! that another program has deleted.
+//! intact files from different points in time. `newest`, `missing`, `continuation` and `salvage`
+//! deal with files that another program has deleted or moved.
 //!
 //! One write is in flight at a time. It may hold several frames, and a crash may leave any subset
 //! of them; recovery truncates at the first missing one.
@@ -34,6 +34,8 @@
 //! are opaque to this module.
 
 mod config;
+#[doc(hidden)]
+pub mod continuation;
 mod corrupt_range;
 mod directory;
 pub mod disk;

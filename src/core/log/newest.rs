@@ -1,7 +1,7 @@
 //! The file `newest-segment`, which proves that a missing segment was not the end of the log.
 //!
 //! A segment names its predecessor but not its successor, so the log cannot show that by itself.
-//! The host makes this record durable before a new segment gets its first frame.
+//! This record is durable before a new segment gets its first frame: see [`record_for`].
 //!
 //! ```text
 //! 0 magic "FNEW"   4 boot u32   8 disk id u128   24 generation u64   32 xxh3-64 of the above
@@ -10,7 +10,9 @@
 //! Without a valid record, every missing segment is an error.
 
 use super::disk::{Disk, Errno};
+use super::segment::{FIRST_FRAME, LocalHeader, SegmentHeader};
 use super::superblock::Superblock;
+use super::write_buffer::LogWriteBuffer;
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::limits::BLOCK_BYTES;
 use std::ops::Range;
@@ -20,8 +22,29 @@ use xxhash_rust::xxh3::xxh3_64;
 pub const FILE_NAME: &str = "newest-segment";
 const GENERATION: Range<usize> = 24..32;
 
+/// Returns the record that goes with the journal's write of `frame` at `offset`, if that starts a
+/// segment. The host may write both at once, and reports the write as complete only when both are
+/// durable. The journal writes no frame before that, so the record covers every segment with one.
+pub fn record_for(
+    superblock: &Superblock,
+    offset: u64,
+    frame: &LogWriteBuffer,
+) -> Option<AlignedBuf> {
+    // The tests of the log detect this bug, because they delete a segment after each power cut.
+    if falconer_wire::mutant!(RecordsSegmentLate) {
+        let later = LocalHeader::decode(frame.bytes()).filter(|_| offset > FIRST_FRAME)?;
+        return Some(record(superblock, later.generation));
+    }
+
+    if offset >= FIRST_FRAME {
+        return None;
+    }
+    let header = SegmentHeader::decode(frame.bytes()).expect("block 0 is a header");
+    Some(record(superblock, header.generation))
+}
+
 /// Returns the record that no segment after `generation` holds a frame.
-pub fn record(superblock: &Superblock, generation: u64) -> AlignedBuf {
+fn record(superblock: &Superblock, generation: u64) -> AlignedBuf {
     let mut block = AlignedBuf::with_capacity(BLOCK_BYTES);
     block[0..4].copy_from_slice(b"FNEW");
     block[4..8].copy_from_slice(&superblock.boot.to_le_bytes());
@@ -37,8 +60,9 @@ pub fn record(superblock: &Superblock, generation: u64) -> AlignedBuf {
 pub fn begin_run<D: Disk>(
     disk: &D,
     superblock: &Superblock,
-    generation: u64,
+    last: Option<SegmentHeader>,
 ) -> Result<D::File, Errno> {
+    let generation = last.map_or(0, |last| last.generation);
     let file = match disk.open(FILE_NAME)? {
         Some(file) => file,
         None => disk.create(FILE_NAME)?,

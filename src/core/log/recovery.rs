@@ -193,12 +193,10 @@ impl RecoveredLog {
         self.missing_slots.iter().copied().map(file_name).collect()
     }
 
-    /// Returns the generation of the last segment, or 0 if there is none.
+    /// Returns the header of the segment in which the log ends.
     #[doc(hidden)]
-    pub fn last_generation(&self) -> u64 {
-        self.segments
-            .last()
-            .map_or(0, |last| last.header.generation)
+    pub fn last_segment(&self) -> Option<SegmentHeader> {
+        self.segments.last().map(|last| last.header)
     }
 
     /// Advances the superblock to the next run, in memory only. For `is_new`, see [`open_as`].

@@ -39,7 +39,7 @@ impl SegmentSlots {
         disk: &D,
         superblock: &Superblock,
     ) -> Result<SegmentSlots, RecoveryError> {
-        let slots = SegmentSlots::read_remaining(disk, superblock, Zxid::MAX)?;
+        let slots = SegmentSlots::read_remaining(disk, superblock, Zxid::MAX, &[])?;
         match slots.missing_file_error(disk, superblock) {
             Some(error) if !slots.has_end_of_log(disk, superblock) => Err(error),
             _ => Ok(slots),
@@ -66,11 +66,13 @@ impl SegmentSlots {
         Some(corrupt(disk, slot, 0, superblock.snapshot_zxid(), why))
     }
 
-    /// Takes missing files for blank, and the newest chain that starts by `from` for the log.
+    /// Takes missing files and those of the `lost` slots for blank, and the newest chain that starts
+    /// by `from` for the log.
     pub(super) fn read_remaining<D: Disk>(
         disk: &D,
         superblock: &Superblock,
         from: Zxid,
+        lost: &[u32],
     ) -> Result<SegmentSlots, RecoveryError> {
         assert!(superblock.slots <= SLOTS_MAX);
         let count = count_slots(disk, superblock)?;
@@ -87,6 +89,10 @@ impl SegmentSlots {
         };
         let mut headers = BTreeMap::new();
         for slot in 0..count {
+            if lost.contains(&slot) {
+                slots.add_missing(slot);
+                continue;
+            }
             let Some(header) = slots.read_one(disk, superblock, slot)? else {
                 continue;
             };
@@ -118,6 +124,12 @@ impl SegmentSlots {
         Ok(slots)
     }
 
+    fn add_missing(&mut self, slot: u32) {
+        self.missing.push(slot);
+        self.released.push(slot);
+        self.blank.push(slot);
+    }
+
     /// Returns the slot's header if the segment may be part of the log. Otherwise records the slot
     /// as blank or unreadable.
     fn read_one<D: Disk>(
@@ -130,9 +142,7 @@ impl SegmentSlots {
         let opened = SegmentReader::open(disk, slot, superblock.segment_bytes)
             .map_err(|e| io(disk, &name, 0, e))?;
         let Some(mut reader) = opened else {
-            self.missing.push(slot);
-            self.released.push(slot);
-            self.blank.push(slot);
+            self.add_missing(slot);
             return Ok(None);
         };
         let blocks = reader

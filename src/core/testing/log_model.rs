@@ -5,11 +5,12 @@
 use super::power;
 use crate::log::disk::{Disk, Errno};
 use crate::log::missing::MissingFiles;
+use crate::log::newest;
 use crate::log::recovery::{FormatOptions, RecoveredLog, RecoveryError};
 use crate::log::segment;
 use crate::log::segment::file_name;
 use crate::log::snapshot::SnapshotFile;
-use crate::log::{DiskFailure, Journal, JournalEffect, LogConfig, LogJob};
+use crate::log::{DiskFailure, Journal, JournalEffect, LogConfig, LogJob, LogWriteBuffer};
 use crate::testing::random::SimRng;
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, BatchBuilder, LogPosition};
@@ -186,6 +187,7 @@ pub struct LogTestServer<'d, D: Disk> {
     pub now_ms: u64,
     jobs: Vec<LogJob>,
     deleted: BTreeSet<String>,
+    newest_record: Option<D::File>,
     rng: SimRng,
     snapshot: Option<LogPosition>,
 }
@@ -199,6 +201,7 @@ impl<'d, D: Disk> LogTestServer<'d, D> {
             now_ms: 1000,
             jobs: Vec::new(),
             deleted: BTreeSet::new(),
+            newest_record: None,
             rng: SimRng::new(seed),
             snapshot: None,
         }
@@ -219,6 +222,13 @@ impl<'d, D: Disk> LogTestServer<'d, D> {
         let found = start(disk, model).map_err(failed)?;
         model.restart(disk, &found);
         let mut server = LogTestServer::new(disk, &found, seed);
+        let record = newest::begin_run(disk, &found.superblock, found.last_segment());
+        server.newest_record = Some(record.map_err(|errno| DiskFailure {
+            file: newest::FILE_NAME.into(),
+            offset: 0,
+            errno,
+        })?);
+
         server.new_epoch(model)?;
         for _ in 0..steps {
             server.step(model)?;
@@ -321,6 +331,23 @@ impl<'d, D: Disk> LogTestServer<'d, D> {
         self.execute(model, effects)
     }
 
+    /// As in the server, the record and the write reach the disk in any order.
+    fn write_with_record(
+        &self,
+        slot: u32,
+        offset: u64,
+        frame: &LogWriteBuffer,
+    ) -> Result<(), Errno> {
+        let record = newest::record_for(self.journal.superblock(), offset, frame);
+        let Some((record, file)) = record.zip(self.newest_record.as_ref()) else {
+            return write(self.disk, slot, offset, frame.bytes());
+        };
+
+        self.disk.write_at(file, 0, &record)?;
+        write(self.disk, slot, offset, frame.bytes())?;
+        self.disk.sync(file)
+    }
+
     fn execute(
         &mut self,
         model: &mut LogModel,
@@ -341,7 +368,7 @@ impl<'d, D: Disk> LogTestServer<'d, D> {
                             segment::prepare(self.disk, slot, SEGMENT_BYTES)
                                 .expect("the disk works");
                         }
-                        let result = write(self.disk, slot, offset, frame.bytes());
+                        let result = self.write_with_record(slot, offset, &frame);
                         self.journal
                             .on_written(op, result, self.now_ms, &mut effects);
                         self.journal.assert_invariants();

@@ -25,7 +25,7 @@ use crate::control::{
     CoreHandle, CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, PipelineMessage,
     ServerShared, TAKE,
 };
-use crate::os::files::FileDisk;
+use crate::os::files::{Directory, FileDisk};
 use crate::os::{memory, sys};
 use crate::peer::links::SharedClusterState;
 use crate::peer::queries::{PEER_STATUS_WAIT, PeerResponse};
@@ -44,11 +44,10 @@ use falconer_core::zab::priority::LeadershipMove;
 use falconer_wire::operation::Operation;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, VecDeque};
-use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::thread;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 const TICK: Duration = Duration::from_millis(history::TICK_MS);
 
@@ -113,8 +112,6 @@ pub(crate) fn start(
             whitelist
         },
         reads_without_leader: read_only_mode && config.ensemble.is_some(),
-        data_dir: config.data.dir.clone(),
-        log_dir: config.data.log_dir.clone(),
         host: host(),
         trace_mask: fourletter::TRACE_MASK,
         history: StatsHistory::default(),
@@ -232,8 +229,6 @@ struct AdminHandler {
     reads_without_leader: bool,
     settings: ReportedSettings,
     keeper: KeeperProfile,
-    data_dir: PathBuf,
-    log_dir: PathBuf,
     host: HostInfo,
     /// Stored and reported for ZooKeeper compatibility; it has no effect.
     trace_mask: i64,
@@ -396,13 +391,9 @@ impl AdminHandler {
             Some(replication) => replication.mode,
             None => ServerMode::Standalone,
         };
-        let data_dir_bytes = directory_bytes(&self.data_dir);
-        let log_dir_bytes = if self.log_dir == self.data_dir {
-            data_dir_bytes
-        } else {
-            directory_bytes(&self.log_dir)
-        };
-        let deleted = self.disk.deleted_files();
+        let dirs = self.disk.directories();
+        let used_bytes: Vec<u64> = dirs.iter().map(|dir| dir.used_bytes()).collect();
+        let changes = self.disk.check_files();
         let has_started = self.server.ready.load(Ordering::Acquire);
         let serving = self.server.is_ready() || reads_only;
         let certificates = self.certificate_lives(now.wall_ms);
@@ -431,7 +422,7 @@ impl AdminHandler {
             node_count: pipeline.nodes,
             ephemeral_count: pipeline.ephemerals,
             skipped_changes: pipeline.skipped_changes,
-            integrity: IntegrityStatus::of(&pipeline.integrity, last_repair(&self.data_dir)),
+            integrity: IntegrityStatus::of(&pipeline.integrity, last_repair(&self.disk)),
             data_bytes: pipeline.data_bytes,
             session_count: pipeline.sessions,
             local_session_count: pipeline.local_sessions,
@@ -459,8 +450,9 @@ impl AdminHandler {
                 write_path: self.write_path.recent(),
                 log_wait_ms: pipeline.log_wait_ms,
                 loop_wait_ms: self.server.silent_ms(),
-                missing_files: file_names(&deleted.missing),
-                replaced_files: file_names(&deleted.replaced),
+                missing_files: changes.missing,
+                replaced_files: changes.replaced,
+                displaced_paths: changes.displaced.into_iter().map(Into::into).collect(),
                 future_zxid: reports.iter().filter_map(|r| r.stats.future_zxid).max(),
             },
             snapshots_failed: pipeline.snapshots_failed,
@@ -501,7 +493,7 @@ impl AdminHandler {
                         .map(watch_usage),
                 )
             }),
-            disks: self.disks(data_dir_bytes, log_dir_bytes),
+            disks: disk_usage(&dirs, &used_bytes),
             memory_parts: memory_parts(reports, &pipeline),
             memory: MemoryUsage {
                 used_bytes: memory::used_bytes(),
@@ -511,9 +503,9 @@ impl AdminHandler {
             open_files: std::fs::read_dir("/proc/self/fd")
                 .map_or(0, |entries| entries.count() as u64),
             open_files_max: sys::open_files().soft,
-            data_dir_bytes,
-            log_dir_bytes,
-            last_snapshot: last_snapshot(&self.data_dir),
+            data_dir_bytes: used_bytes[0],
+            log_dir_bytes: used_bytes[dirs.len() - 1],
+            last_snapshot: last_snapshot(&dirs[0]),
             settings: self.settings(pipeline.members.as_deref()),
             host: self.host.clone(),
             instance_id: self.instance_id,
@@ -550,23 +542,6 @@ impl AdminHandler {
         resources.is_tree_full = pipeline.is_tree_full;
         resources.io_shortages = self.disk.shortage_count();
         resources
-    }
-
-    /// Returns the usage of the data directory, and of the log directory if it is separate.
-    fn disks(&self, data_dir_bytes: u64, log_dir_bytes: u64) -> Vec<DiskUsage> {
-        let disk = |(dir, used_bytes): (&PathBuf, u64)| {
-            let (free_bytes, total_bytes) = sys::room(dir).ok()?;
-            Some(DiskUsage {
-                used_bytes,
-                free_bytes,
-                total_bytes,
-            })
-        };
-        let log = (self.log_dir != self.data_dir).then_some((&self.log_dir, log_dir_bytes));
-        std::iter::once((&self.data_dir, data_dir_bytes))
-            .chain(log)
-            .filter_map(disk)
-            .collect()
     }
 
     /// Returns the settings with the current membership, which may differ from the configured one.
@@ -825,38 +800,27 @@ fn memory_parts(reports: &[CoreReport], pipeline: &CoreReport) -> MemoryParts {
 }
 
 /// Any client may read the status, so it does not reveal the directories.
-fn file_names(paths: &[String]) -> Vec<String> {
-    let names = paths.iter().filter_map(|path| path.rsplit('/').next());
-    names.map(Into::into).collect()
-}
-
-fn directory_bytes(dir: &Path) -> u64 {
-    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    entries
-        .filter_map(|entry| entry.metadata().ok())
-        .filter(|m| m.is_file())
-        .map(|m| m.len())
-        .sum()
+fn disk_usage(dirs: &[Arc<Directory>], used_bytes: &[u64]) -> Vec<DiskUsage> {
+    let usage = |(dir, used_bytes): (&Arc<Directory>, &u64)| {
+        let (free_bytes, total_bytes) = dir.room().ok()?;
+        Some(DiskUsage {
+            used_bytes: *used_bytes,
+            free_bytes,
+            total_bytes,
+        })
+    };
+    dirs.iter().zip(used_bytes).filter_map(usage).collect()
 }
 
 /// Finds the newest snapshot. Any file with a snapshot's name is complete.
-fn last_snapshot(dir: &Path) -> Option<LastSnapshot> {
-    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let newest = entries
-        .filter_map(|entry| Some((snapshot::zxid_of(entry.file_name().to_str()?)?, entry)))
-        .max_by_key(|(zxid, _)| *zxid);
-    let (zxid, entry) = newest?;
-    let written = entry
-        .metadata()
-        .ok()?
-        .modified()
-        .ok()?
-        .duration_since(UNIX_EPOCH)
-        .ok()?;
-    Some(LastSnapshot {
-        zxid,
-        at_ms: written.as_millis() as i64,
-    })
+fn last_snapshot(dir: &Directory) -> Option<LastSnapshot> {
+    let snapshots = dir.files().filter_map(|(name, file)| {
+        Some(LastSnapshot {
+            zxid: snapshot::zxid_of(&name)?,
+            at_ms: file.modified_ms,
+        })
+    });
+    snapshots.max_by_key(|snapshot| snapshot.zxid)
 }
 
 fn host() -> HostInfo {

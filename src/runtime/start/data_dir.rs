@@ -4,6 +4,7 @@
 //! Files are quarantined only if peers can supply the data again. Existing files are otherwise not
 //! modified until [`begin_run`], which follows all checks.
 
+use super::lost_writes::LostWrites;
 use super::random;
 use crate::config::{DataSection, Settings};
 use crate::fence;
@@ -66,13 +67,26 @@ pub(super) fn recover(
                 return Err(StartError::ZooKeeper { directory });
             }
             check_no_standalone_quarantine(disk, config)?;
+            if let Some(lost) = LostWrites::of_empty(disk) {
+                if !has_peers {
+                    lost.exit(disk);
+                }
+                tracing::error!(
+                    error = %lost.cause(disk),
+                    "starting empty; fetching the data from the other servers"
+                );
+                return format_after_loss(disk, config);
+            }
             tracing::info!(path = %directory, "initializing a new data directory");
             return format(disk, config, is_new);
         }
         Err(error) => match error.damage().filter(|_| has_peers) {
             Some(corruption) => return quarantine(disk, config, &corruption),
             None => {
-                point_to_quarantine(disk, &error);
+                explain_foreign_log(disk, &error);
+                if let Some(lost) = LostWrites::of_empty(disk) {
+                    tracing::error!("{}", lost.cause(disk));
+                }
                 return Err(error.into());
             }
         },
@@ -81,6 +95,13 @@ pub(super) fn recover(
         check_no_standalone_quarantine(disk, config)?;
     }
     check_zookeeper_is_older(&config.data, &found)?;
+    if let Some(lost) = LostWrites::of(disk, &found) {
+        if !has_peers {
+            lost.exit(disk);
+        }
+        // This disk must not vote as if it had all that it has acknowledged.
+        return quarantine(disk, config, &lost.cause(disk));
+    }
     // With peers, replication makes this check and fetches the missing writes.
     if !lists_peers && let Some(acknowledged) = found.lost_writes(disk) {
         let directory = config.data.dir.display().to_string();
@@ -117,7 +138,10 @@ pub(super) fn recover(
 /// Makes the first writes of this run, and reports the faults that recovery found.
 pub(super) fn begin_run(disk: &FileDisk, recovered: &RecoveredLog) -> Result<(), StartError> {
     recovered.begin_run(disk)?;
-    disk.watch_for_deletions(recovered);
+    if recovered.hole.is_none() {
+        disk.remove_acknowledged_records();
+    }
+    disk.watch_for_deletions(recovered)?;
     disk.forget_new()?;
     if let Some(hole) = &recovered.hole {
         tracing::error!(
@@ -142,16 +166,24 @@ pub(super) fn begin_run(disk: &FileDisk, recovered: &RecoveredLog) -> Result<(),
     Ok(())
 }
 
-/// A server that has started without its log volume has quarantined the superblock. Once the volume
-/// is back, the log belongs to that one and not to the current one.
-fn point_to_quarantine(disk: &FileDisk, error: &RecoveryError) {
-    if matches!(error, RecoveryError::Foreign { .. })
-        && let Some(path) = disk.first_quarantine()
-    {
+/// Names the ways in which a log comes to belong to another superblock.
+fn explain_foreign_log(disk: &FileDisk, error: &RecoveryError) {
+    if !matches!(error, RecoveryError::Foreign { .. }) {
+        return;
+    }
+
+    // A server that has started without its log volume has quarantined the superblock. Once the
+    // volume is back, the log belongs to that one and not to the current one.
+    if let Some(path) = disk.first_quarantine() {
         tracing::error!(
             path = %path.display(),
             "the log may belong to these quarantined files; if no quorum has its data, see \
              docs/operating/recover-from-disaster.md#rebuild-from-quarantined-files"
+        );
+    } else {
+        tracing::error!(
+            "if this volume was mounted under a running server, `falconer recover` can salvage it; \
+             see docs/operating/recover-from-disaster.md#moved-directories"
         );
     }
 }
@@ -167,6 +199,24 @@ fn quarantine(disk: &FileDisk, config: &Settings, cause: &str) -> Result<Recover
 }
 
 fn format(disk: &FileDisk, config: &Settings, is_new: bool) -> Result<RecoveredLog, StartError> {
+    if disk.has_quarantine() {
+        format_after_loss(disk, config)
+    } else {
+        format_as(disk, config, false, is_new)
+    }
+}
+
+/// Formats the directory of a server that has had data, and must not found an empty ensemble.
+fn format_after_loss(disk: &FileDisk, config: &Settings) -> Result<RecoveredLog, StartError> {
+    format_as(disk, config, true, false)
+}
+
+fn format_as(
+    disk: &FileDisk,
+    config: &Settings,
+    after_damage: bool,
+    founds: bool,
+) -> Result<RecoveredLog, StartError> {
     let format = FormatOptions {
         cluster: random()?,
         server: u64::from(config.server.id),
@@ -175,8 +225,8 @@ fn format(disk: &FileDisk, config: &Settings, is_new: bool) -> Result<RecoveredL
         // In an ensemble a new directory does not vote yet: an earlier disk with this server id may
         // have made promises.
         member: config.ensemble.is_none(),
-        after_damage: disk.has_quarantine(),
-        founds: is_new && !disk.has_quarantine(),
+        after_damage,
+        founds,
     };
     recovery::format(disk, &format)?;
     Ok(recovery::sync_and_inspect(disk, || None)?.next_run(false))

@@ -5,6 +5,7 @@
 //! start or dies, the process exits.
 
 mod data_dir;
+mod lost_writes;
 mod takeover;
 
 use crate::admin_server;
@@ -61,6 +62,8 @@ const RESOLVE_EVERY: Duration = Duration::from_millis(500);
 /// Maximum wait at shutdown for client responses and then for the log's durability marker. No
 /// acknowledged write depends on the marker.
 const STOP_WAIT: Duration = Duration::from_millis(pipeline::ANSWERS_MS + 700);
+/// Maximum wait at shutdown for the last check of the data files.
+const LAST_CHECK_WAIT: Duration = Duration::from_secs(1);
 
 /// Size to which the descriptor table is grown at startup. Each entry costs the kernel 8 bytes.
 const DESCRIPTORS_RESERVED: u64 = 1 << 18;
@@ -279,8 +282,9 @@ struct ServerPorts {
 /// The main thread's handle to a running server.
 struct RunningServer {
     server: Arc<ServerShared>,
-    /// The recovered directory, until the run's first write.
-    unwritten: Option<(Arc<FileDisk>, Arc<RecoveredLog>)>,
+    disk: Arc<FileDisk>,
+    /// What recovery has found, until the run's first write.
+    unwritten: Option<Arc<RecoveredLog>>,
     /// True for a standalone server.
     standalone: bool,
     /// Configuration and credentials of the peer links, until those are started.
@@ -366,7 +370,7 @@ impl RunningServer {
         ));
         let config = Arc::new(config);
         let recovered = Arc::new(recovered);
-        http.open(&config, queries.clone());
+        http.open(&disk, queries.clone());
         let kerberos = kerberos::start(&server, &config.sasl)?;
         handle_signals(sender.clone(), watcher)?;
         if let Some(files) = server.keeper.files.clone() {
@@ -449,7 +453,8 @@ impl RunningServer {
             .then(|| (config.clone(), credentials));
         Ok(RunningServer {
             server,
-            unwritten: Some((disk, recovered)),
+            disk,
+            unwritten: Some(recovered),
             standalone: alone,
             links,
             edited_list: None,
@@ -538,7 +543,7 @@ impl RunningServer {
     /// Starts the pipeline once every core has its view of the tree. In an ensemble that also waits
     /// until peers can connect.
     fn begin(&mut self) -> Result<(), StartError> {
-        let (disk, recovered) = self.unwritten.take().expect("the cores load only once");
+        let recovered = self.unwritten.take().expect("the cores load only once");
         memory::stop_using_huge_pages();
         crate::affinity::start()?;
         if self.server.pipeline < self.server.shards {
@@ -546,8 +551,9 @@ impl RunningServer {
             // clients.
             memory::stop_prefaulting();
         }
-        data_dir::begin_run(&disk, &recovered)?;
-        disk.begin_serving(self.server.plan.disk_reserve_bytes)?;
+        data_dir::begin_run(&self.disk, &recovered)?;
+        self.disk
+            .begin_serving(self.server.plan.disk_reserve_bytes)?;
         if self.standalone {
             self.server.post_pipeline(PipelineMessage::Begin);
         }
@@ -626,7 +632,20 @@ impl RunningServer {
         for core in self.cores {
             core.join();
         }
+        check_files_before_exit(self.disk);
         audit_event(&self.server, "serverStop", "invoked");
+    }
+}
+
+/// A disk that hangs must not hold up the shutdown, so the check has its own thread.
+fn check_files_before_exit(disk: Arc<FileDisk>) {
+    let (running, ended) = mpsc::channel::<()>();
+    let check = move || {
+        disk.check_before_exit();
+        drop(running);
+    };
+    if std::thread::Builder::new().spawn(check).is_ok() {
+        let _ = ended.recv_timeout(LAST_CHECK_WAIT);
     }
 }
 

@@ -28,7 +28,10 @@ pub(super) fn leave_unsealed(
         return Ok(());
     }
     let is_abandoned = is_new
-        && std::fs::metadata(disk.path(TAKEOVER_MARKER)).is_ok_and(|marker| marker.len() == 0);
+        && disk
+            .data_dir()
+            .facts(TAKEOVER_MARKER)
+            .is_ok_and(|marker| marker.bytes == 0);
     if !is_abandoned && !has_serving_peer(config) {
         return Err(RecoveryError::Unfinished {
             directory: disk.directory(),

@@ -247,6 +247,8 @@ impl World {
                     .open(&file_name(slot))
                     .expect("the disk works")
                     .expect("the slot exists");
+                let superblock = process.pipeline.journal().superblock();
+                let recorded = newest_record::write(disk, superblock, offset, &frame);
                 if fails {
                     disk.strike(disk.ops() + 2, DiskFault::Error(Errno::EIO));
                 }
@@ -259,6 +261,7 @@ impl World {
                 } else {
                     world.with_shortage(server, write)
                 };
+                let result = result.and(recorded);
                 process.pipeline.on_log_written(op, result, now);
                 if result.is_err() {
                     // After a failed write, ignore what the server considers durable.

@@ -756,6 +756,9 @@ impl World {
             (Some(_), true) => repair::open(&machine.disk, false, || ()),
             (Some(_), false) => recovery::open(&machine.disk),
         };
+        if let Ok(found) = &opened {
+            newest_record::begin_run(&machine.disk, found);
+        }
         let started = opened
             .map(|found| found.salted(machine.salt))
             .map_err(LoadError::from)

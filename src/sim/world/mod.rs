@@ -46,6 +46,7 @@ mod flips;
 mod maintenance;
 mod majority;
 mod needless_closes;
+mod newest_record;
 mod operator;
 mod peer_links;
 mod quota;

@@ -3,6 +3,7 @@
 
 use crate::log::disk::Disk;
 use crate::log::loss::describe_loss;
+use crate::log::newest;
 use crate::log::recovery::{RecoveryError, inspect, open, sync_and_inspect};
 use crate::log::segment::{SegmentHeader, file_name};
 use crate::log::superblock::Superblock;
@@ -220,6 +221,8 @@ fn no_single_misdirected_write_loses_more_than_a_last_batch_without_a_mark() {
 #[test]
 fn a_missing_or_truncated_segment_is_detected() {
     let (disk, model) = settled_log(2, 60);
+    // With this record, recovery does without unneeded segments: see `deletions`.
+    disk.remove(newest::FILE_NAME).unwrap();
     for slot in 0..inspect(&disk).unwrap().superblock.slots {
         let copy = disk.fork();
         copy.remove(&file_name(slot)).unwrap();

@@ -1,7 +1,9 @@
 //! Injects a power cut, a process kill or an I/O error at every disk operation of a history, and
 //! further power cuts during recovery.
 
-use crate::log::disk::Errno;
+use crate::log::disk::{Disk, Errno};
+use crate::log::recovery::inspect;
+use crate::log::segment::slot_of;
 use crate::testing::disk::{DiskFault, SimDisk};
 use crate::testing::log_model::{LogModel, LogTestServer, start};
 use crate::testing::power;
@@ -56,6 +58,45 @@ fn power_cut_at_every_operation() {
             }
         }
     }
+}
+
+/// Cuts the power at operation `at`, and deletes each segment in turn. Returns whether recovery has
+/// accepted a log that lacks a durable batch.
+fn hides_a_deleted_segment(seed: u64, at: u64) -> bool {
+    let mut model = LogModel::default();
+    let disk = SimDisk::new(seed);
+    disk.strike(at, DiskFault::PowerCut);
+    assert!(LogTestServer::run(&disk, &mut model, seed, STEPS).is_err());
+    disk.power_on(at);
+
+    let names = disk.list().unwrap();
+    let mut segments = names.iter().filter(|name| slot_of(name).is_some());
+    segments.any(|name| {
+        let copy = disk.fork();
+        copy.remove(name).unwrap();
+        inspect(&copy).is_ok_and(|found| model.count_to(found.tail) < model.acked)
+    })
+}
+
+#[test]
+fn a_segment_that_is_deleted_after_a_power_cut_hides_no_loss() {
+    for seed in SEEDS {
+        for at in 1..=ops(seed) {
+            assert!(
+                !hides_a_deleted_segment(seed, at),
+                "seed {seed}, operation {at}"
+            );
+        }
+    }
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn a_late_record_of_the_newest_segment_is_detected() {
+    falconer_wire::marks::activate(Some("RecordsSegmentLate"));
+    let is_detected = (1..=ops(1)).any(|at| hides_a_deleted_segment(1, at));
+    falconer_wire::marks::activate(None);
+    assert!(is_detected);
 }
 
 #[test]

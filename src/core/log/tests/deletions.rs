@@ -1,13 +1,15 @@
 //! Tests of files that another program deletes: each file and each pair, in young and old logs.
 
+use crate::log::continuation::add_note;
 use crate::log::disk::Disk;
 use crate::log::newest;
-use crate::log::recovery::{inspect, open};
+use crate::log::recovery::{self, FormatOptions, RecoveryError, inspect, open};
 use crate::log::salvage::salvage;
 use crate::log::segment::{file_name, slot_of};
 use crate::log::superblock;
 use crate::testing::disk::SimDisk;
-use crate::testing::log_model::{LogModel, LogTestServer};
+use crate::testing::log_model::{CLUSTER, FORMAT, LogModel, LogTestServer};
+use falconer_wire::limits::BLOCK_BYTES;
 
 const AGES: [u32; 4] = [4, 30, 70, 140];
 
@@ -27,10 +29,6 @@ fn stopped(steps: u32) -> (SimDisk, LogModel) {
     let disk = SimDisk::new(1);
     let mut model = LogModel::default();
     running(&disk, &mut model, steps);
-    let found = inspect(&disk).unwrap();
-    let record = newest::begin_run(&disk, &found.superblock, found.last_generation()).unwrap();
-    disk.sync(&record).unwrap();
-    disk.sync_names().unwrap();
     (disk, model)
 }
 
@@ -104,6 +102,45 @@ fn the_whole_history_is_salvaged_without_a_superblock() {
             model.acked
         );
     }
+}
+
+#[test]
+fn a_log_is_salvaged_after_another_ensemble_has_overwritten_its_superblock() {
+    let intruder = SimDisk::new(2);
+    let format = FormatOptions {
+        cluster: CLUSTER + 1,
+        ..FORMAT
+    };
+    recovery::format(&intruder, &format).unwrap();
+
+    for steps in AGES {
+        let (disk, model) = stopped(steps);
+        for name in superblock::FILES {
+            disk.overwrite(name, 0, &intruder.contents(name));
+        }
+        assert!(matches!(inspect(&disk), Err(RecoveryError::Foreign { .. })));
+
+        let salvaged = salvage(&disk).unwrap();
+        assert!(salvaged.is_overwritten);
+        assert_eq!(model.check(&disk, &salvaged.log), model.acked);
+    }
+}
+
+#[test]
+fn only_a_note_in_the_last_segment_shows_that_the_log_has_continued_elsewhere() {
+    let (disk, _) = stopped(AGES[2]);
+    let found = inspect(&disk).unwrap();
+    assert!(found.segments.len() > 1);
+
+    for segment in &found.segments {
+        assert_eq!(found.continued_in(&disk), None);
+        let name = file_name(segment.header.slot);
+        let mut block = disk.contents(&name)[..BLOCK_BYTES].to_vec();
+        add_note(&mut block, &segment.header, "/srv/log");
+        disk.overwrite(&name, 0, &block);
+    }
+    assert_eq!(found.continued_in(&disk).as_deref(), Some("/srv/log"));
+    assert_eq!(inspect(&disk).unwrap(), found);
 }
 
 #[test]

@@ -75,9 +75,9 @@ pub(crate) struct HttpServer(Option<Arc<HttpState>>);
 impl HttpServer {
     /// Serves all routes from now on. Call once the data directory is recovered and the admin
     /// thread runs.
-    pub(crate) fn open(&self, config: &Settings, queries: mpsc::Sender<FourLetterRequest>) {
+    pub(crate) fn open(&self, disk: &FileDisk, queries: mpsc::Sender<FourLetterRequest>) {
         if let Some(state) = &self.0 {
-            state.operators.issue_token(&config.data.dir);
+            state.operators.issue_token(&disk.data_dir());
             state.queries.get_or_init(|| queries);
         }
     }

@@ -8,6 +8,7 @@
 
 use crate::config::Settings;
 use crate::core_config::auth_config;
+use crate::os::files::Directory;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use falconer_auth::digest::same_secret;
@@ -16,12 +17,10 @@ use falconer_core::acl::schemes::OPERATOR;
 use falconer_core::acl::{AuthConfig, authenticate, claims_super, is_owner};
 use falconer_core::shard::guesses::LoginThrottle;
 use falconer_wire::record::{Acl, AuthId};
+use rustix::fs::OFlags;
 use std::fmt::Write as _;
-use std::fs::OpenOptions;
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, Write as _};
 use std::net::IpAddr;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -52,9 +51,9 @@ impl OperatorAuth {
     }
 
     /// Writes a new token to the data directory, and accepts it from now on.
-    pub(super) fn issue_token(&self, data_dir: &Path) {
-        let path = data_dir.join(TOKEN_FILE);
-        match write_token(&path) {
+    pub(super) fn issue_token(&self, data_dir: &Directory) {
+        let path = data_dir.path().join(TOKEN_FILE);
+        match write_token(data_dir) {
             Ok(token) => drop(self.token.set(token)),
             Err(error) => {
                 tracing::warn!(path = %path.display(), %error, "cannot write admin token; token login is disabled")
@@ -159,22 +158,14 @@ fn id(scheme: &str, id: &str) -> AuthId {
     }
 }
 
-fn write_token(path: &Path) -> io::Result<AdminToken> {
+fn write_token(dir: &Directory) -> io::Result<AdminToken> {
     let mut bytes = [0u8; 32];
     getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
     let token = bytes.iter().fold(String::new(), |mut text, byte| {
         write!(text, "{byte:02x}").expect("writing to a String cannot fail");
         text
     });
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
+    let mut file = dir.replace_file(TOKEN_FILE, OFlags::empty())?;
     file.write_all(token.as_bytes())?;
     Ok(AdminToken(token))
 }
@@ -196,8 +187,9 @@ mod tests {
     #[test]
     fn only_the_token_the_super_user_and_users_with_all_root_permissions_log_in() {
         let dir = tempfile::tempdir().unwrap();
-        let token = write_token(&dir.path().join(TOKEN_FILE)).unwrap().0;
-        let again = write_token(&dir.path().join(TOKEN_FILE)).unwrap().0;
+        let held = Directory::open(dir.path()).unwrap();
+        let token = write_token(&held).unwrap().0;
+        let again = write_token(&held).unwrap().0;
         assert!(
             token.len() == 64 && token != again,
             "each start generates a new token"

@@ -1,12 +1,12 @@
 //! Passes the journal's writes to the ring, one at a time.
 //!
-//! A segment header goes out together with the record of the [`newest`] segment. It completes only
-//! when both are durable, so the record covers every segment that holds a frame.
+//! A write that has a record of the [`newest`] segment goes out together with it, and completes only
+//! when both are durable.
 
-use crate::os::files::FileDisk;
+use crate::os::files::{FileDisk, OpenSegment};
 use crate::ring::{IoRing, WriteTarget};
 use falconer_core::log::disk::Errno;
-use falconer_core::log::segment::SegmentHeader;
+use falconer_core::log::segment::{FIRST_FRAME, SegmentHeader};
 use falconer_core::log::superblock::Superblock;
 use falconer_core::log::{LogWriteBuffer, LogWriteId, newest};
 use std::fs::File;
@@ -29,8 +29,8 @@ pub(super) struct LogWrite {
 
 pub(super) struct LogWriter {
     disk: Arc<FileDisk>,
-    /// The slot that was written last, and its file.
-    segment: Option<(u32, File)>,
+    /// The segment and the offset of the last write.
+    last_write: Option<(Arc<OpenSegment>, u64)>,
     /// The number of ring operations that the write in flight still waits for.
     pending: u32,
     /// The gravest error of the others.
@@ -43,7 +43,7 @@ impl LogWriter {
     pub(super) fn new(disk: Arc<FileDisk>) -> LogWriter {
         LogWriter {
             disk,
-            segment: None,
+            last_write: None,
             pending: 0,
             error: None,
             last_started: Instant::now(),
@@ -67,15 +67,10 @@ impl LogWriter {
             frame,
         } = write;
 
-        // A slot's file may have been replaced since its last use, so a header opens it again.
-        let is_header = offset == 0;
-        let file = match self.segment.take() {
-            _ if is_header => self.disk.segment_to_reuse(slot, superblock.segment_bytes)?,
-            Some((open, file)) if open == slot => file,
-            _ => self.disk.segment(slot)?,
-        };
-        let target = durably(&file, offset);
-        self.segment = Some((slot, file));
+        let segment = self.segment_for(offset, &frame, superblock)?;
+        assert_eq!(segment.header.slot, slot, "frames go to the newest segment");
+        let target = durably(&segment.file, offset);
+        self.last_write = Some((segment, offset));
 
         self.last_bytes = frame.byte_count();
         let now = Instant::now();
@@ -86,9 +81,10 @@ impl LogWriter {
             IoRing::write
         };
 
-        if is_header && let Some(file) = self.disk.newest_record() {
-            let header = SegmentHeader::decode(frame.bytes()).expect("block 0 is a header");
-            let record = Arc::new(newest::record(superblock, header.generation));
+        if let Some(record) = newest::record_for(superblock, offset, &frame)
+            && let Some(file) = self.disk.newest_record()
+        {
+            let record = Arc::new(record);
             self.pending += 1;
             submit(ring, op.0, durably(file, 0), LogWriteBuffer::Block(record));
         }
@@ -96,6 +92,27 @@ impl LogWriter {
         self.pending += 1;
         submit(ring, op.0, target, frame);
         Ok(())
+    }
+
+    fn segment_for(
+        &mut self,
+        offset: u64,
+        frame: &LogWriteBuffer,
+        superblock: &Superblock,
+    ) -> Result<Arc<OpenSegment>, Errno> {
+        let last = self.last_write.take().map(|(segment, _)| segment);
+
+        // A slot's file may have been replaced since its last use, so a header opens it again.
+        if offset < FIRST_FRAME {
+            let header = SegmentHeader::decode(frame.bytes()).expect("block 0 is a header");
+            return self.disk.begin_segment(header, superblock.segment_bytes);
+        }
+
+        if offset == FIRST_FRAME {
+            self.disk.leave_previous_segment();
+        }
+        let newest = last.or_else(|| self.disk.newest_segment());
+        Ok(newest.expect("a frame follows a header"))
     }
 
     /// Returns the result of the write in flight, if it has completed.
@@ -111,6 +128,9 @@ impl LogWriter {
             self.pending -= 1;
             if self.pending == 0 {
                 self.disk.on_log_written(self.last_bytes, self.last_started);
+                if let (Some((segment, offset)), None) = (&self.last_write, self.error) {
+                    segment.on_written(*offset);
+                }
                 return Some((
                     LogWriteId(written.op),
                     self.error.take().map_or(Ok(()), Err),

@@ -330,6 +330,7 @@ impl PipelineDriver {
             self.disk.on_log_write_error(errno);
         }
         self.pipeline.on_log_written(op, result, now);
+        self.disk.on_durable(self.pipeline.journal().durable().zxid);
     }
 
     // ---- links

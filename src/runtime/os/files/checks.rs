@@ -1,38 +1,35 @@
 //! The checks of a directory before it is used: the place of its files, its lock, and O_DIRECT.
 
+use super::directory::Directory;
 use super::error::{FilesError, io_error_at};
-use super::private_options;
 use falconer_core::log::disk::Errno;
 use falconer_core::log::{segment, superblock};
 use falconer_wire::aligned::AlignedBuf;
+use rustix::fs::OFlags;
 use std::fs::{File, TryLockError};
-use std::io::{ErrorKind, Read, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::Path;
+use std::io::{Read, Write};
+use std::os::unix::fs::FileExt;
 
 pub(super) const LOCK: &str = "lock";
 pub(super) const PROBE: &str = "probe";
 
 /// Fails if the log or the superblock exists only in the other directory. The server would not see
 /// it, and might start empty.
-pub(super) fn check_placement(data_dir: &Path, log_dir: &Path) -> Result<(), FilesError> {
-    let check = |is_wanted: fn(&str) -> bool, right: &Path, wrong: &Path| {
-        let find = |dir: &Path| {
-            let entries = std::fs::read_dir(dir)
-                .map_err(|error| io_error_at(dir, error))?
-                .flatten();
-            Ok::<_, FilesError>(
-                entries
-                    .filter(|entry| entry.file_name().to_str().is_some_and(is_wanted))
-                    .map(|entry| entry.path())
-                    .min(),
-            )
+pub(super) fn check_placement(data_dir: &Directory, log_dir: &Directory) -> Result<(), FilesError> {
+    let check = |is_wanted: fn(&str) -> bool, right: &Directory, wrong: &Directory| {
+        let find = |dir: &Directory| {
+            let entries = dir
+                .entries()
+                .map_err(|error| io_error_at(dir.path(), error))?;
+            let names = entries.into_iter().map(|(name, _)| name);
+            let first = names.filter(|name| is_wanted(name)).min();
+            Ok::<_, FilesError>(first.map(|name| dir.path().join(name)))
         };
         match (find(right)?, find(wrong)?) {
             (None, Some(path)) => Err(FilesError::Misplaced {
                 path,
-                data_dir: data_dir.into(),
-                log_dir: log_dir.into(),
+                data_dir: data_dir.path().into(),
+                log_dir: log_dir.path().into(),
             }),
             _ => Ok(()),
         }
@@ -41,12 +38,10 @@ pub(super) fn check_placement(data_dir: &Path, log_dir: &Path) -> Result<(), Fil
     check(|name| segment::slot_of(name).is_some(), log_dir, data_dir)
 }
 
-pub(super) fn lock(dir: &Path) -> Result<File, FilesError> {
-    let path = dir.join(LOCK);
-    let mut file = private_options()
-        .create(true)
-        .truncate(false)
-        .open(&path)
+pub(super) fn lock(dir: &Directory) -> Result<File, FilesError> {
+    let path = dir.path().join(LOCK);
+    let mut file = dir
+        .open_file(LOCK, OFlags::RDWR | OFlags::CREATE)
         .map_err(|error| io_error_at(&path, error))?;
     match file.try_lock() {
         Ok(()) => {}
@@ -56,7 +51,7 @@ pub(super) fn lock(dir: &Path) -> Result<File, FilesError> {
             file.read_to_string(&mut pid)
                 .map_err(|error| io_error_at(&path, error))?;
             return Err(FilesError::Busy {
-                path: dir.to_path_buf(),
+                path: dir.path().into(),
                 pid: pid.trim().to_string(),
             });
         }
@@ -79,24 +74,14 @@ pub(super) fn lock(dir: &Path) -> Result<File, FilesError> {
 
 /// Tests O_DIRECT with a write and a read: some file systems reject it on open, others on first
 /// use.
-pub(super) fn probe_direct(dir: &Path) -> Result<bool, FilesError> {
-    let path = dir.join(PROBE);
-    let remove = || match std::fs::remove_file(&path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error_at(&path, error)),
-        _ => Ok(()),
-    };
-    // Remove a stale or planted probe file.
-    remove()?;
+pub(super) fn probe_direct(dir: &Directory) -> Result<bool, FilesError> {
     let mut block = AlignedBuf::with_capacity(falconer_wire::limits::BLOCK_BYTES);
-    let attempt = private_options()
-        .create_new(true)
-        .custom_flags(libc::O_NOFOLLOW | libc::O_DIRECT)
-        .open(&path)
-        .and_then(|file| {
-            file.write_all_at(&block, 0)?;
-            file.read_exact_at(&mut block, 0)
-        });
-    remove()?;
+    let attempt = dir.replace_file(PROBE, OFlags::DIRECT).and_then(|file| {
+        file.write_all_at(&block, 0)?;
+        file.read_exact_at(&mut block, 0)
+    });
+    dir.remove_file(PROBE)
+        .map_err(|error| io_error_at(&dir.path().join(PROBE), error))?;
     match attempt {
         Ok(()) => Ok(true),
         Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP)) => {
@@ -110,6 +95,6 @@ pub(super) fn probe_direct(dir: &Path) -> Result<bool, FilesError> {
         {
             Ok(false)
         }
-        Err(error) => Err(io_error_at(dir, error)),
+        Err(error) => Err(io_error_at(dir.path(), error)),
     }
 }

@@ -1,17 +1,18 @@
-//! Notices the files that another program deletes under a running server, such as a clean-up job
-//! that was written for ZooKeeper. The pipeline replaces them, and the status reports them.
+//! Notices the files that another program deletes, moves or replaces under a running server, such
+//! as a clean-up job that was written for ZooKeeper. The pipeline writes them again, and the status
+//! reports them.
 
-use super::checks::{LOCK, lock};
-use super::error::errno;
-use super::{FileDisk, sync_dir};
-use falconer_core::log::disk::{Disk, Errno};
+use super::directory::is_absent;
+use super::error::{FilesError, io_error_at};
+use super::{FileDisk, ReadOnlyDisk};
+use falconer_core::log::disk::Disk;
 use falconer_core::log::missing::MissingFiles;
 use falconer_core::log::recovery::RecoveredLog;
-use falconer_core::log::superblock::Superblock;
+use falconer_core::log::superblock::{self, Superblock};
 use falconer_core::log::{newest, segment};
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
@@ -19,11 +20,15 @@ use std::time::{Duration, Instant};
 /// Long enough for an operator to see the work of a nightly job.
 const REPORTED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The paths of the deleted data files.
-pub(crate) struct DeletedFiles {
+/// What other programs have done to the directories.
+#[derive(Default)]
+pub(crate) struct FileChanges {
+    /// The names of the data files that are missing.
     pub missing: Vec<String>,
     /// Those that the server has replaced recently.
     pub replaced: Vec<String>,
+    /// The settings whose paths no longer lead to the directories in use.
+    pub displaced: Vec<&'static str>,
 }
 
 #[derive(Default)]
@@ -39,6 +44,8 @@ pub(super) struct DeletionWatch {
 struct WatchState {
     /// The superblock on disk, or `None` while the files are not watched.
     expected: Option<Superblock>,
+    /// The sequence number of an expected superblock that an older one has replaced.
+    overwritten_sequence: Option<u64>,
     missing: MissingFiles,
     /// By name, when a file was last found missing.
     deleted: BTreeMap<String, Instant>,
@@ -46,8 +53,16 @@ struct WatchState {
 
 impl FileDisk {
     /// Call once the superblock of this run is durable.
-    pub(crate) fn watch_for_deletions(&self, recovered: &RecoveredLog) {
-        match newest::begin_run(self, &recovered.superblock, recovered.last_generation()) {
+    pub(crate) fn watch_for_deletions(&self, recovered: &RecoveredLog) -> Result<(), FilesError> {
+        if let Some(last) = recovered.last_segment() {
+            self.continue_segment(last).map_err(|errno| {
+                let path = self.log().path().join(segment::file_name(last.slot));
+                io_error_at(&path, io::Error::from_raw_os_error(errno.0))
+            })?;
+        }
+        self.on_durable(recovered.tail.zxid);
+
+        match newest::begin_run(self, &recovered.superblock, recovered.last_segment()) {
             Ok(file) => _ = self.deletions.newest_record.set(file.0),
             Err(error) => {
                 // A failed write may still have left a valid record, which would go stale.
@@ -61,6 +76,7 @@ impl FileDisk {
         }
         // A server that waits for a repair of its log has no tree to replace a file from.
         self.watch_state().expected = recovered.hole.is_none().then_some(recovered.superblock);
+        Ok(())
     }
 
     /// Call after each superblock write, before the snapshot that it replaces is removed.
@@ -68,6 +84,10 @@ impl FileDisk {
         if let Some(expected) = &mut self.watch_state().expected {
             *expected = *superblock;
         }
+    }
+
+    pub(super) fn expected_superblock(&self) -> Option<Superblock> {
+        self.watch_state().expected
     }
 
     /// Returns the file that must record each new segment. See [`newest`].
@@ -84,86 +104,104 @@ impl FileDisk {
         Some(self.watch_state().missing.clone())
     }
 
-    /// Checks the directories, and returns what the status reports. May block.
-    pub(crate) fn deleted_files(&self) -> DeletedFiles {
-        self.check_for_deletions();
-        let state = self.watch_state();
-        let missing = state.missing.names();
-        let replaced = state.deleted.keys().filter(|name| !missing.contains(name));
-        DeletedFiles {
-            missing: missing.iter().map(|name| self.path(name)).collect(),
-            replaced: replaced.map(|name| self.path(name)).collect(),
-        }
-    }
+    /// Checks the paths and the names of the files, and starts to replace the missing ones. Reads
+    /// no data file, but may block.
+    pub(crate) fn check_files(&self) -> FileChanges {
+        let displaced = self.check_paths();
+        if let Some((expected, missing)) = self.find_missing() {
+            let names = missing.names();
+            let has_missing = !names.is_empty();
+            for name in names {
+                self.note_deletion(name);
+            }
 
-    pub(super) fn check_for_deletions(&self) {
-        let Some(expected) = self.watch_state().expected else {
-            return;
-        };
-        self.restore_locks();
-        let missing = MissingFiles::find(&expected, |name, bytes| self.lacks(name, bytes));
-        let names = missing.names();
+            // This comes before the repair, which can end the process with a disk error.
+            self.update_acknowledged_record(&expected, has_missing || !displaced.is_empty());
+
+            self.watch_state().missing = missing;
+            self.deletions
+                .has_news
+                .store(has_missing, Ordering::Release);
+        }
 
         let mut state = self.watch_state();
-        // The server itself removes a snapshot that it has replaced meanwhile.
-        if state
-            .expected
-            .is_some_and(|current| current.snapshot != expected.snapshot)
-        {
-            return;
-        }
-        state.missing = missing;
         state.deleted.retain(|_, at| at.elapsed() < REPORTED_FOR);
-        drop(state);
-
-        self.deletions
-            .has_news
-            .store(!names.is_empty(), Ordering::Release);
-        for name in names {
-            self.note_deletion(name);
+        let missing = state.missing.names();
+        let replaced = state.deleted.keys().filter(|name| !missing.contains(name));
+        FileChanges {
+            replaced: replaced.cloned().collect(),
+            missing,
+            displaced,
         }
     }
 
-    /// Opens a slot in which the log starts a new segment. Its old contents are obsolete, so a file
-    /// that is missing or shorter than `bytes` is created on the spot.
-    pub(crate) fn segment_to_reuse(&self, slot: u32, bytes: u64) -> Result<File, Errno> {
-        let name = segment::file_name(slot);
-        if !self.lacks(&name, bytes) {
-            return self.segment(slot);
-        }
-        let create = || -> io::Result<File> {
-            let file = self.options().create(true).open(self.full_path(&name))?;
-            // The length comes last, so that the next attempt repeats a step that has failed.
-            sync_dir(&self.log_dir)?;
-            file.set_len(bytes)?;
-            file.sync_all()?;
-            Ok(file)
+    /// Looks for older contents that were copied into the files, for [`FileDisk::check_files`] to
+    /// report. Only the newest segment and the superblock can lose data this way without a trace.
+    pub(super) fn check_contents(&self) {
+        let Some(expected) = self.expected_superblock() else {
+            return;
         };
-        let created = create();
-        self.note_deletion(name);
-        created.map_err(errno)
-    }
+        if let Some(segment) = self.newest_segment() {
+            segment.check_contents();
+        }
 
-    fn lacks(&self, name: &str, bytes: u64) -> bool {
-        match self.full_path(name).metadata() {
-            Ok(metadata) => metadata.len() < bytes,
-            Err(error) => error.kind() == ErrorKind::NotFound,
+        // Unlike this disk, a read-only one does not wait for a free descriptor.
+        let Some(path) = self.data_dir().location() else {
+            return;
+        };
+        if let Ok(Some((found, _))) = Superblock::read(&ReadOnlyDisk::new(&path, &path))
+            && found.sequence < expected.sequence
+        {
+            self.watch_state().overwritten_sequence = Some(expected.sequence);
         }
     }
 
-    /// Without its lock file, a directory would admit a second server.
-    fn restore_locks(&self) {
-        let mut locks = self.locks.lock().expect("lock is not poisoned");
-        for (held, dir) in locks.iter_mut().zip([&self.data_dir, &self.log_dir]) {
-            if !dir.join(LOCK).exists()
-                && let Ok(file) = lock(dir)
-            {
-                *held = file;
-            }
+    /// Makes the last check of a run, so that the log and the next start know of a change that came
+    /// just before the shutdown.
+    pub(crate) fn check_before_exit(&self) {
+        self.check_contents();
+        let missing = self.check_files().missing;
+        if !missing.is_empty() {
+            tracing::error!(
+                files = missing.join(", "),
+                "stopping before the missing data files are replaced; put them back, or see \
+                 docs/operating/recover-from-disaster.md#deleted-files"
+            );
         }
     }
 
-    fn note_deletion(&self, name: String) {
+    /// Returns the superblock on disk and the files that it lacks, unless they are not watched or
+    /// the server has changed them during the check.
+    fn find_missing(&self) -> Option<(Superblock, MissingFiles)> {
+        let expected = self.expected_superblock()?;
+        let is_superblock_old = self.watch_state().overwritten_sequence == Some(expected.sequence);
+
+        // The slot of a segment that a peer's snapshot has made obsolete may be in other use.
+        let newest = self
+            .newest_segment()
+            .filter(|newest| newest.header.generation >= expected.log_floor);
+        let replaced = newest.as_ref().filter(|newest| self.is_replaced(newest));
+        let replaced = replaced.map(|newest| newest.name());
+
+        let missing = MissingFiles::find(&expected, |name, bytes| {
+            self.lacks(name, bytes)
+                || replaced.as_deref() == Some(name)
+                || (is_superblock_old && superblock::FILES.contains(&name))
+        });
+
+        // The server itself removes a snapshot that it has replaced meanwhile.
+        let current = self.expected_superblock()?;
+        (current.snapshot == expected.snapshot).then_some((expected, missing))
+    }
+
+    pub(super) fn lacks(&self, name: &str, bytes: u64) -> bool {
+        match self.dir_of(name).get().facts(name) {
+            Ok(file) => file.bytes < bytes,
+            Err(error) => is_absent(&error),
+        }
+    }
+
+    pub(super) fn note_deletion(&self, name: String) {
         let path = self.path(&name);
         let is_new = self
             .watch_state()
@@ -171,7 +209,8 @@ impl FileDisk {
             .insert(name, Instant::now())
             .is_none();
         if is_new {
-            tracing::warn!(%path, "another program has deleted or truncated a data file; replacing it");
+            tracing::warn!(%path, "another program has deleted, moved or overwritten a data file; replacing it in \
+                 this directory, which stays the one to restart on");
         }
     }
 

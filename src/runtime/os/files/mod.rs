@@ -4,42 +4,54 @@
 //! cache. Durability comes from syncing in both cases. A lock file restricts each directory to one
 //! process. Directories have mode 0700 and files 0600, because they hold session passwords and
 //! client data.
+//!
+//! Both directories are held open, and every data file is opened, created and removed relative to
+//! them. `displacement`, `deletions`, `segments` and `acknowledged` deal with what other programs do
+//! to the directories meanwhile.
 
+mod acknowledged;
 mod checks;
 mod deletions;
+mod directory;
+mod displacement;
 mod error;
+mod locked;
 mod pacing;
 mod quarantine;
 mod read_only;
 mod removal;
 mod reserve;
+mod segments;
 mod shortage;
 
+pub(crate) use acknowledged::AcknowledgedRecord;
+pub(crate) use directory::Directory;
 pub use error::FilesError;
 pub(crate) use error::{io_remedy, setup_remedy};
 #[doc(hidden)]
 pub use quarantine::outside_quarantine;
 pub use read_only::ReadOnlyDisk;
+pub(crate) use segments::OpenSegment;
 
-use checks::{LOCK, PROBE, check_placement, lock, probe_direct};
+use acknowledged::AcknowledgedWrites;
+use checks::{LOCK, PROBE, check_placement, probe_direct};
 use deletions::DeletionWatch;
+use displacement::DisplacedPaths;
 use error::{errno, io_error_at};
 use falconer_core::log::disk::{Disk, Errno};
 use falconer_core::log::{is_in_log_dir, segment, superblock};
+use locked::LockedDirectory;
 use pacing::WritePacer;
 use reserve::DiskReserve;
-use rustix::fs::FallocateFlags;
+use rustix::fs::{FallocateFlags, OFlags};
+use segments::OpenSegments;
 use shortage::FileRole;
-use std::fs::{DirBuilder, File, OpenOptions};
-use std::io::{self, ErrorKind, IoSlice};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::fs::{DirBuilder, File};
+use std::io::{ErrorKind, IoSlice};
+use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::path::Path;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Mutex, OnceLock, mpsc};
-
-fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
-}
+use std::sync::{Arc, OnceLock, mpsc};
 
 /// Marker file that tells a server with an empty directory to bootstrap a new ensemble.
 pub const INITIALIZE: &str = "initialize";
@@ -47,12 +59,13 @@ pub const INITIALIZE: &str = "initialize";
 /// The data directory and the log directory, which may be the same. Both stay locked until this is
 /// dropped.
 pub struct FileDisk {
-    data_dir: PathBuf,
-    log_dir: PathBuf,
+    data: Arc<LockedDirectory>,
+    separate_log: Option<Arc<LockedDirectory>>,
     direct: bool,
-    /// That of the data directory, then that of a separate log directory.
-    locks: Mutex<Vec<File>>,
+    segments: OpenSegments,
     deletions: DeletionWatch,
+    displaced: DisplacedPaths,
+    acknowledged: AcknowledgedWrites,
     pacer: WritePacer,
     /// One per file system. Set once the server runs.
     reserves: OnceLock<Vec<DiskReserve>>,
@@ -77,96 +90,104 @@ impl FileDisk {
                 .map_err(|error| io_error_at(dir, error))?;
         }
         let disk = FileDisk::open_existing(data_dir, log_dir)?;
-        if disk.data_dir != disk.log_dir {
+        if disk.separate_log.is_some() {
             // A read-only directory would otherwise go unnoticed until the first snapshot.
-            probe_direct(&disk.data_dir)?;
+            probe_direct(&disk.data_dir())?;
         }
         Ok(disk)
     }
 
     /// Like [`FileDisk::open`], but fails if a directory does not exist.
     pub fn open_existing(data_dir: &Path, log_dir: &Path) -> Result<FileDisk, FilesError> {
-        let data_dir = data_dir
-            .canonicalize()
-            .map_err(|error| io_error_at(data_dir, error))?;
-        let log_dir = log_dir
-            .canonicalize()
-            .map_err(|error| io_error_at(log_dir, error))?;
-        let mut locks = vec![lock(&data_dir)?];
-        if log_dir != data_dir {
-            locks.push(lock(&log_dir)?);
-            check_placement(&data_dir, &log_dir)?;
+        let data = LockedDirectory::open(data_dir)?;
+        let separate_log = match data.get().is_at(log_dir) {
+            Some(true) => None,
+            _ => Some(LockedDirectory::open(log_dir)?),
+        };
+        if let Some(log) = &separate_log {
+            check_placement(&data.get(), &log.get())?;
         }
-        let direct = probe_direct(&log_dir)?;
-        let shortages = AtomicU64::new(0);
-        let free_bytes = AtomicU64::new(u64::MAX);
+
+        let direct = probe_direct(&separate_log.as_ref().unwrap_or(&data).get())?;
         Ok(FileDisk {
-            data_dir,
-            log_dir,
+            data: Arc::new(data),
+            separate_log: separate_log.map(Arc::new),
             direct,
-            locks: Mutex::new(locks),
+            segments: OpenSegments::default(),
             deletions: DeletionWatch::default(),
+            displaced: DisplacedPaths::default(),
+            acknowledged: AcknowledgedWrites::default(),
             pacer: WritePacer::new(),
             reserves: OnceLock::new(),
             log_is_full: OnceLock::new(),
-            shortages,
-            free_bytes,
+            shortages: AtomicU64::new(0),
+            free_bytes: AtomicU64::new(u64::MAX),
         })
     }
 
-    /// Returns the absolute paths of the data directory and the log directory.
+    /// Returns the absolute paths that the data directory and the log directory had when they were
+    /// opened.
     #[doc(hidden)]
     pub fn dirs(&self) -> (&Path, &Path) {
-        (&self.data_dir, &self.log_dir)
+        (self.data.path(), self.log().path())
+    }
+
+    pub(crate) fn data_dir(&self) -> Arc<Directory> {
+        self.data.get()
+    }
+
+    /// Returns the data directory, and then the log directory if it is separate.
+    pub(crate) fn directories(&self) -> Vec<Arc<Directory>> {
+        self.locked_dirs().map(|dir| dir.get()).collect()
     }
 
     /// Opens a slot's segment for the event loop. O_DSYNC is not set: the loop requests it with
     /// each write.
     pub fn segment(&self, slot: u32) -> Result<File, Errno> {
-        self.options()
-            .open(self.full_path(&segment::file_name(slot)))
-            .map_err(errno)
+        self.open_file(&segment::file_name(slot)).map_err(errno)
     }
 
     /// Returns true if the `initialize` file exists. As in ZooKeeper, it marks the ensemble as new.
     pub fn has_initialize_file(&self) -> bool {
-        self.data_dir.join(INITIALIZE).exists()
+        self.data_dir().contains(INITIALIZE)
     }
 
     /// Removes the `initialize` file, so that a disk that is emptied later does not bootstrap
     /// again.
     pub fn forget_new(&self) -> Result<(), FilesError> {
-        let marker = self.data_dir.join(INITIALIZE);
-        match std::fs::remove_file(&marker) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(io_error_at(&marker, error))
-            }
-            _ => Ok(()),
-        }
+        self.data_dir()
+            .remove_file(INITIALIZE)
+            .map_err(|error| io_error_at(&self.data.path().join(INITIALIZE), error))
     }
 
-    fn full_path(&self, name: &str) -> PathBuf {
+    fn log(&self) -> &LockedDirectory {
+        self.separate_log.as_ref().unwrap_or(&self.data)
+    }
+
+    fn locked_dirs(&self) -> impl Iterator<Item = &Arc<LockedDirectory>> {
+        std::iter::once(&self.data).chain(&self.separate_log)
+    }
+
+    fn dir_of(&self, name: &str) -> &LockedDirectory {
         if is_in_log_dir(name) {
-            self.log_dir.join(name)
+            self.log()
         } else {
-            self.data_dir.join(name)
+            &self.data
         }
     }
 
-    fn options(&self) -> OpenOptions {
-        let mut options = private_options();
-        if self.direct {
-            options.custom_flags(libc::O_NOFOLLOW | libc::O_DIRECT);
+    fn flags_for(&self, name: &str) -> OFlags {
+        if self.direct && is_in_log_dir(name) {
+            OFlags::RDWR | OFlags::DIRECT
+        } else {
+            OFlags::RDWR
         }
-        options
     }
 
-    fn options_for(&self, name: &str) -> OpenOptions {
-        if is_in_log_dir(name) {
-            self.options()
-        } else {
-            private_options()
-        }
+    fn open_file(&self, name: &str) -> std::io::Result<File> {
+        self.dir_of(name)
+            .get()
+            .open_file(name, self.flags_for(name))
     }
 }
 
@@ -179,37 +200,15 @@ fn role_of(name: &str) -> FileRole {
     }
 }
 
-/// Returns options for files that only this user may access. Symlinks are not followed, since one
-/// could redirect a write to any file.
-fn private_options() -> OpenOptions {
-    let mut options = OpenOptions::new();
-    options
-        .read(true)
-        .write(true)
-        .mode(0o600)
-        .custom_flags(libc::O_NOFOLLOW);
-    options
-}
-
 impl Disk for FileDisk {
     type File = DataFile;
 
     fn list(&self) -> Result<Vec<String>, Errno> {
         let mut names = Vec::new();
-        for (dir, is_log) in [(&self.data_dir, false), (&self.log_dir, true)] {
-            for entry in self
-                .open_with_retries(|| std::fs::read_dir(dir))
-                .map_err(errno)?
-            {
-                let entry = entry.map_err(errno)?;
-                let Ok(name) = entry.file_name().into_string() else {
-                    continue;
-                };
-                if entry.file_type().map_err(errno)?.is_dir() {
-                    continue;
-                }
+        for (dir, is_log) in [(self.data.get(), false), (self.log().get(), true)] {
+            for (name, is_dir) in self.open_with_retries(|| dir.entries()).map_err(errno)? {
                 let ours = is_in_log_dir(&name) == is_log && name != LOCK && name != PROBE;
-                names.extend(ours.then_some(name));
+                names.extend((ours && !is_dir).then_some(name));
             }
         }
         names.sort_unstable();
@@ -217,7 +216,7 @@ impl Disk for FileDisk {
     }
 
     fn open(&self, name: &str) -> Result<Option<DataFile>, Errno> {
-        match self.open_with_retries(|| self.options_for(name).open(self.full_path(name))) {
+        match self.open_with_retries(|| self.open_file(name)) {
             Ok(file) => Ok(Some(DataFile(file, role_of(name)))),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(errno(error)),
@@ -227,13 +226,18 @@ impl Disk for FileDisk {
     fn create(&self, name: &str) -> Result<DataFile, Errno> {
         self.remove(name)?;
         let role = role_of(name);
+        // A routine update can replace a missing superblock before any check has seen the gap.
+        if role == FileRole::Superblock && self.expected_superblock().is_some() {
+            self.note_deletion(name.into());
+        }
         if !self.may_create(role) {
             return Err(Errno::ENOSPC);
         }
-        let created = self.open_with_retries(|| {
-            self.options_for(name)
-                .create_new(true)
-                .open(self.full_path(name))
+        let flags = self.flags_for(name) | OFlags::CREATE | OFlags::EXCL;
+        let created = self.create_in(self.dir_of(name), |dir| {
+            // The successor of a deleted directory may hold an old copy.
+            dir.remove_file(name)?;
+            self.open_with_retries(|| dir.open_file(name, flags))
         });
         created
             .map(|file| DataFile(file, role))
@@ -313,27 +317,23 @@ impl Disk for FileDisk {
     }
 
     fn sync_names(&self) -> Result<(), Errno> {
-        for dir in [&self.data_dir, &self.log_dir] {
-            self.open_with_retries(|| File::open(dir))
-                .and_then(|dir| dir.sync_all())
-                .map_err(errno)?;
-        }
-        Ok(())
+        self.locked_dirs()
+            .try_for_each(|dir| dir.get().sync())
+            .map_err(errno)
     }
 
     fn remove(&self, name: &str) -> Result<(), Errno> {
-        match removal::remove(&self.full_path(name)) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(errno(error)),
-            _ => Ok(()),
-        }
+        removal::remove(&self.dir_of(name).get(), name)
+            .map(drop)
+            .map_err(errno)
     }
 
     fn path(&self, name: &str) -> String {
-        self.full_path(name).display().to_string()
+        self.dir_of(name).path().join(name).display().to_string()
     }
 
     fn directory(&self) -> String {
-        self.data_dir.display().to_string()
+        self.data.path().display().to_string()
     }
 }
 

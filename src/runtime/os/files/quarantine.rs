@@ -1,15 +1,15 @@
 //! Moves corrupt data files aside into a numbered directory, and prunes old ones.
 
 use super::checks::LOCK;
+use super::directory::Directory;
 use super::error::{FilesError, io_error_at};
-use super::{FileDisk, ReadOnlyDisk, sync_dir};
+use super::{FileDisk, ReadOnlyDisk};
 use falconer_core::log::disk::Disk;
 use falconer_core::log::{is_data_file, superblock};
 use std::collections::BTreeSet;
-use std::fs::DirBuilder;
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Staging directory for corrupt files while they are being quarantined.
 pub(super) const QUARANTINE_STAGING: &str = "damaged";
@@ -55,61 +55,55 @@ fn admitted_cluster(disk: &impl Disk) -> Option<u128> {
 
 /// Deletes the server's own files in a quarantine directory, and then the directory unless an
 /// operator has put something else there.
-fn remove_quarantine(dir: &Path) -> io::Result<()> {
-    for entry in std::fs::read_dir(dir)? {
-        let entry = entry?;
-        if entry
-            .file_name()
-            .to_str()
-            .is_some_and(|name| is_data_file(name) || name == LOCK)
-        {
-            std::fs::remove_file(entry.path())?;
+fn remove_quarantine(parent: &Directory, name: &str) -> io::Result<()> {
+    let dir = parent.child(name)?;
+    for (file, _) in dir.entries()? {
+        if is_data_file(&file) || file == LOCK {
+            dir.remove_file(&file)?;
         }
     }
-    std::fs::remove_dir(dir)
+    parent.remove_child(name)
+}
+
+fn create_staging(dir: &Directory) -> Result<Directory, FilesError> {
+    dir.create_child(QUARANTINE_STAGING)
+        .map_err(|error| io_error_at(&dir.path().join(QUARANTINE_STAGING), error))
 }
 
 impl FileDisk {
     /// Moves the data files into a new quarantine directory and returns its path. Completes a move
     /// that a crash interrupted. Deletes the earlier quarantine directories that exceed the limit.
     pub fn quarantine(&self) -> Result<PathBuf, FilesError> {
-        let mut dirs = vec![&self.data_dir];
-        dirs.extend((self.log_dir != self.data_dir).then_some(&self.log_dir));
         let earlier: BTreeSet<u32> = self
             .quarantine_dirs()
             .filter_map(|path| quarantine_number(&path))
             .collect();
         let number = earlier.last().map_or(1, |last| u64::from(*last) + 1);
         self.prune_quarantines(&earlier);
-        for dir in &dirs {
-            let moving = dir.join(QUARANTINE_STAGING);
-            DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(&moving)
-                .map_err(|error| io_error_at(&moving, error))?;
+
+        // Any staging directory makes the next start complete the move.
+        for dir in self.directories() {
+            create_staging(&dir)?;
         }
-        let names = self
-            .list()
-            .map_err(|errno| io_error_at(&self.data_dir, io::Error::from_raw_os_error(errno.0)))?;
+
+        let names = self.list().map_err(|errno| {
+            io_error_at(self.data.path(), io::Error::from_raw_os_error(errno.0))
+        })?;
         for name in names.iter().filter(|name| is_data_file(name)) {
-            let path = self.full_path(name);
-            let dir = path.parent().expect("a data file has a parent directory");
-            std::fs::rename(&path, dir.join(QUARANTINE_STAGING).join(name))
-                .map_err(|error| io_error_at(&path, error))?;
+            let dir = self.dir_of(name).get();
+            dir.rename(name, &create_staging(&dir)?, name)
+                .map_err(|error| io_error_at(&dir.path().join(name), error))?;
         }
-        for dir in &dirs {
-            let moved = sync_dir(&dir.join(QUARANTINE_STAGING)).and_then(|()| {
-                std::fs::rename(
-                    dir.join(QUARANTINE_STAGING),
-                    dir.join(quarantine_dir_name(number)),
-                )
-            });
-            moved
-                .and_then(|()| sync_dir(dir))
-                .map_err(|error| io_error_at(dir, error))?;
+
+        let name = quarantine_dir_name(number);
+        for dir in self.directories() {
+            create_staging(&dir)?
+                .sync()
+                .and_then(|()| dir.rename(QUARANTINE_STAGING, &dir, &name))
+                .and_then(|()| dir.sync())
+                .map_err(|error| io_error_at(dir.path(), error))?;
         }
-        Ok(self.data_dir.join(quarantine_dir_name(number)))
+        Ok(self.data.path().join(name))
     }
 
     /// Makes room for another quarantine directory. The files of an admitted disk may be the last
@@ -117,20 +111,28 @@ impl FileDisk {
     /// been admitted since. The last files of another ensemble are never deleted: no peer has their
     /// writes.
     fn prune_quarantines(&self, earlier: &BTreeSet<u32>) {
+        // The superblocks below are read by path, and those of another volume must not decide.
+        if self.data_dir().is_at(self.data.path()) != Some(true) {
+            return;
+        }
+
         let is_superseded = was_admitted(self);
         let mut later_clusters = BTreeSet::from_iter(admitted_cluster(self));
         for (age, number) in earlier.iter().skip(1).rev().enumerate() {
-            let paths =
-                [&self.data_dir, &self.log_dir].map(|dir| dir.join(quarantine_dir_name(number)));
-            let disk = ReadOnlyDisk::new(&paths[0], &paths[1]);
+            let name = quarantine_dir_name(number);
+            let disk = ReadOnlyDisk::new(
+                &self.data.path().join(&name),
+                &self.log().path().join(&name),
+            );
             let is_last_of_its_ensemble =
                 admitted_cluster(&disk).is_some_and(|cluster| later_clusters.insert(cluster));
             let is_recent = age < LATEST_QUARANTINES_KEPT - 1;
             if is_recent || is_last_of_its_ensemble || (!is_superseded && was_admitted(&disk)) {
                 continue;
             }
-            for path in paths.iter().filter(|path| path.exists()) {
-                match remove_quarantine(path) {
+            for dir in self.directories().iter().filter(|dir| dir.contains(&name)) {
+                let path = dir.path().join(&name);
+                match remove_quarantine(dir, &name) {
                     Ok(()) => {
                         tracing::warn!(
                             path = %path.display(),
@@ -147,20 +149,15 @@ impl FileDisk {
 
     /// Marks the data files for quarantine at the next start.
     pub fn condemn(&self) -> Result<(), FilesError> {
-        let moving = self.data_dir.join(QUARANTINE_STAGING);
-        let made = DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&moving);
-        made.and_then(|()| sync_dir(&self.data_dir))
-            .map_err(|error| io_error_at(&moving, error))
+        let dir = self.data_dir();
+        create_staging(&dir)?;
+        dir.sync().map_err(|error| io_error_at(dir.path(), error))
     }
 
     /// Returns true if a quarantine was requested or interrupted and has not completed.
     pub fn is_quarantine_pending(&self) -> bool {
-        [&self.data_dir, &self.log_dir]
-            .iter()
-            .any(|dir| dir.join(QUARANTINE_STAGING).exists())
+        self.locked_dirs()
+            .any(|dir| dir.get().contains(QUARANTINE_STAGING))
     }
 
     /// Returns true if a quarantine directory exists, which means that this server has had data.
@@ -178,19 +175,19 @@ impl FileDisk {
     #[doc(hidden)]
     pub fn first_quarantine(&self) -> Option<PathBuf> {
         self.quarantine_dirs()
-            .filter(|path| path.parent() == Some(&self.data_dir))
+            .filter(|path| path.parent() == Some(self.data.path()))
             .filter(|path| quarantine_number(path).is_some())
             .min_by_key(|path| quarantine_number(path))
     }
 
     fn quarantine_dirs(&self) -> impl Iterator<Item = PathBuf> {
-        let entries = [&self.data_dir, &self.log_dir]
+        let paths = |dir: Arc<Directory>| {
+            let entries = dir.entries().unwrap_or_default().into_iter();
+            entries.map(move |(name, _)| dir.path().join(name))
+        };
+        self.directories()
             .into_iter()
-            .flat_map(std::fs::read_dir)
-            .flatten()
-            .flatten();
-        entries
-            .map(|entry| entry.path())
+            .flat_map(paths)
             .filter(|path| is_quarantine(path))
     }
 }

@@ -7,13 +7,13 @@
 //! A nearly full disk gets the space back at once. The log removes a snapshot there because it
 //! needs that space for its next segment, and would otherwise find the disk full and reject writes.
 
-use super::private_options;
+use super::directory::Directory;
 use crate::os::sys;
 use falconer_core::feed::is_change_file;
 use falconer_wire::limits::SEGMENT_BYTES;
+use rustix::fs::OFlags;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
@@ -23,19 +23,19 @@ const PAUSE: Duration = Duration::from_millis(1);
 /// Time for a reader that resolved the name just before the unlink to finish opening the file.
 const GRACE: Duration = Duration::from_millis(200);
 
-/// Unlinks `path` and returns the truncating thread, if one was started. The caller need not join
-/// it.
-pub(super) fn remove(path: &Path) -> io::Result<Option<thread::JoinHandle<io::Result<()>>>> {
+/// Unlinks the file, if it exists, and returns the truncating thread, if one was started. The caller
+/// need not join it.
+pub(super) fn remove(
+    dir: &Directory,
+    name: &str,
+) -> io::Result<Option<thread::JoinHandle<io::Result<()>>>> {
     // A change file must free its space at once, and syncing it would write data that is about to
     // be discarded.
-    let holds_changes = path
-        .file_name()
-        .is_some_and(|name| is_change_file(&name.to_string_lossy()));
-    let is_gradual = !holds_changes && !is_space_needed(path);
+    let is_gradual = !is_change_file(name) && !is_space_needed(dir, name);
     let file = is_gradual
-        .then(|| private_options().open(path).ok())
+        .then(|| dir.open_file(name, OFlags::RDWR).ok())
         .flatten();
-    std::fs::remove_file(path)?;
+    dir.remove_file(name)?;
     let is_large = |file: &File| {
         file.metadata()
             .is_ok_and(|metadata| metadata.len() > CHUNK_BYTES)
@@ -49,12 +49,12 @@ pub(super) fn remove(path: &Path) -> io::Result<Option<thread::JoinHandle<io::Re
     }))
 }
 
-/// Returns whether the disk lacks room for a log segment and another file like the one at `path`.
-fn is_space_needed(path: &Path) -> bool {
-    let (Ok(metadata), Ok((free_bytes, total_bytes))) = (path.metadata(), sys::room(path)) else {
+/// Returns whether the disk lacks room for a log segment and another file like `name`.
+fn is_space_needed(dir: &Directory, name: &str) -> bool {
+    let (Ok(file), Ok((free_bytes, total_bytes))) = (dir.facts(name), dir.room()) else {
         return false;
     };
-    total_bytes > 0 && free_bytes < SEGMENT_BYTES as u64 + metadata.len()
+    total_bytes > 0 && free_bytes < SEGMENT_BYTES as u64 + file.bytes
 }
 
 fn shrink(file: &File) -> io::Result<()> {
@@ -83,11 +83,12 @@ mod tests {
             .unwrap()
             .set_len(3 * CHUNK_BYTES)
             .unwrap();
-        let remove_all = |path| remove(path).unwrap().map(|thread| thread.join());
+        let held = Directory::open(dir.path()).unwrap();
+        let remove_all = |name| remove(&held, name).unwrap().map(|thread| thread.join());
         std::fs::hard_link(&path, &link).unwrap();
-        remove_all(&path);
+        remove_all("snapshot");
         let reader = File::open(&link).unwrap();
-        remove_all(&link);
+        remove_all("link");
         assert_eq!(
             (
                 reader.metadata().unwrap().len(),

@@ -6,13 +6,14 @@
 //! which vanish with the process. They are closed one at a time when such a write finds the disk
 //! full. Writes that grow the tree are then rejected until the reserve is complete again.
 
+use super::directory::Directory;
+use super::locked::LockedDirectory;
 use crate::os::sys;
 use falconer_core::log::disk::Errno;
 use std::fs::File;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 const PIECES: usize = 4;
@@ -22,7 +23,7 @@ const NOISE_BYTES: usize = 1 << 20;
 
 /// The reserve on one file system.
 pub(super) struct DiskReserve {
-    dir: PathBuf,
+    dir: Arc<LockedDirectory>,
     piece_bytes: u64,
     state: Mutex<ReserveState>,
     is_in_use: AtomicBool,
@@ -36,10 +37,10 @@ struct ReserveState {
 
 impl DiskReserve {
     /// Sets `bytes` aside in `dir`, or as much as fits. An incomplete reserve counts as in use.
-    pub(super) fn new(dir: &Path, bytes: u64) -> DiskReserve {
+    pub(super) fn new(dir: Arc<LockedDirectory>, bytes: u64) -> DiskReserve {
         let piece_bytes = (bytes / PIECES as u64).max(1);
         let reserve = DiskReserve {
-            dir: dir.into(),
+            dir,
             piece_bytes,
             state: Mutex::default(),
             is_in_use: AtomicBool::new(false),
@@ -77,7 +78,7 @@ impl DiskReserve {
         let missing = PIECES - self.state().pieces.len();
         if self.free_bytes() >= (missing + PIECES) as u64 * self.piece_bytes && self.fill(PIECES) {
             self.is_in_use.store(false, Ordering::Relaxed);
-            tracing::info!(path = %self.dir.display(), "the disk has free space again");
+            tracing::info!(path = %self.dir.path().display(), "the disk has free space again");
         }
     }
 
@@ -97,7 +98,7 @@ impl DiskReserve {
     fn begin_use(&self) {
         if !self.is_in_use.swap(true, Ordering::Relaxed) {
             tracing::warn!(
-                path = %self.dir.display(),
+                path = %self.dir.path().display(),
                 "the disk is full; using the reserved space for sessions and deletes"
             );
         }
@@ -107,7 +108,7 @@ impl DiskReserve {
     /// lack of a resource.
     fn fill(&self, count: usize) -> bool {
         while self.state().pieces.len() < count {
-            match allocate(&self.dir, self.piece_bytes) {
+            match allocate(&self.dir.get(), self.piece_bytes) {
                 Ok(piece) => self.state().pieces.push(piece),
                 Err(error)
                     if error
@@ -118,7 +119,7 @@ impl DiskReserve {
                 }
                 Err(error) => {
                     tracing::warn!(
-                        path = %self.dir.display(),
+                        path = %self.dir.path().display(),
                         %error,
                         "cannot reserve disk space; continuing without a reserve"
                     );
@@ -132,12 +133,14 @@ impl DiskReserve {
     /// If the file system does not report its free space, the allocation decides. Space without
     /// free inodes does not count.
     pub(super) fn free_bytes(&self) -> u64 {
-        if rustix::fs::statvfs(&self.dir)
-            .is_ok_and(|stat| stat.f_files > 0 && stat.f_favail < 2 * PIECES as u64)
+        let dir = self.dir.get();
+        if dir
+            .free_inodes()
+            .is_some_and(|free| free < 2 * PIECES as u64)
         {
             return 0;
         }
-        sys::room(&self.dir)
+        dir.room()
             .ok()
             .filter(|(_, total)| *total > 0)
             .map_or(u64::MAX, |(free, _)| free)
@@ -148,8 +151,8 @@ impl DiskReserve {
     }
 }
 
-fn allocate(dir: &Path, bytes: u64) -> io::Result<File> {
-    let mut file = tempfile::tempfile_in(dir)?;
+fn allocate(dir: &Directory, bytes: u64) -> io::Result<File> {
+    let mut file = dir.create_unnamed()?;
     if !sys::preallocate(&file, bytes)? {
         // Random bytes, because zeros take no space where data is compressed.
         let mut noise = vec![0; NOISE_BYTES];
@@ -169,8 +172,10 @@ mod tests {
     #[test]
     fn snapshots_leave_half_of_the_reserve_for_the_log() {
         let dir = tempfile::tempdir().unwrap();
-        let reserve = DiskReserve::new(dir.path(), 1 << 20);
-        assert!(!reserve.is_in_use() && std::fs::read_dir(dir.path()).unwrap().count() == 0);
+        let locked = Arc::new(LockedDirectory::open(dir.path()).unwrap());
+        let reserve = DiskReserve::new(locked.clone(), 1 << 20);
+        assert!(!reserve.is_in_use());
+        assert_eq!(locked.get().entries().unwrap(), [("lock".into(), false)]);
         let left_after = |release: fn(&DiskReserve)| {
             reserve.state().released_at = None;
             release(&reserve);

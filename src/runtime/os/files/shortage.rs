@@ -6,11 +6,10 @@ use super::FileDisk;
 use super::reserve::DiskReserve;
 use falconer_core::log::DiskRoom;
 use falconer_core::log::disk::Errno;
-use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{io, thread};
 
 const RETRY_EVERY: Duration = Duration::from_millis(10);
 const REFILL_EVERY: Duration = Duration::from_secs(2);
@@ -28,8 +27,8 @@ impl FileDisk {
     /// Sets `reserve_bytes` aside on the file system of each directory. From now on, operations
     /// other than [`FileDisk::segment`] block while descriptors are short.
     pub(crate) fn begin_serving(self: &Arc<Self>, reserve_bytes: u64) -> io::Result<()> {
-        let mut dirs = vec![&self.data_dir, &self.log_dir];
-        dirs.dedup_by_key(|dir| fs::metadata(dir).map(|metadata| metadata.dev()).ok());
+        let mut dirs = Vec::from_iter(self.locked_dirs().cloned());
+        dirs.dedup_by_key(|dir| dir.get().device());
         self.reserves.get_or_init(|| {
             dirs.into_iter()
                 .map(|dir| DiskReserve::new(dir, reserve_bytes))
@@ -50,7 +49,8 @@ impl FileDisk {
                     }
                 }
                 disk.measure_room();
-                disk.check_for_deletions();
+                disk.check_contents();
+                disk.check_files();
                 drop(disk);
                 must_release = requests.recv_timeout(REFILL_EVERY).is_ok();
             }

@@ -202,6 +202,31 @@ fn symlinks_in_the_directory_are_not_followed() {
 }
 
 #[test]
+fn files_are_written_in_the_locked_directories_whatever_their_paths_name_later() {
+    let root = tempfile::tempdir().unwrap();
+    let [data, log, moved_data, moved_log] =
+        ["data", "log", "moved-data", "moved-log"].map(|name| root.path().join(name));
+    let disk = FileDisk::open(&data, &log).unwrap();
+    for (path, moved) in [(&data, &moved_data), (&log, &moved_log)] {
+        std::fs::rename(path, moved).unwrap();
+        std::fs::create_dir(path).unwrap();
+    }
+
+    let mut model = LogModel::default();
+    LogTestServer::run(&disk, &mut model, 1, 120).unwrap();
+    disk.quarantine().unwrap();
+    assert_eq!(disk.check_files().displaced, ["data.dir", "data.log_dir"]);
+
+    for path in [data, log] {
+        assert_eq!(std::fs::read_dir(path).unwrap().count(), 0);
+    }
+    let [data, log] = [moved_data, moved_log].map(|dir| dir.join(quarantine_dir_name(1)));
+    let kept = ReadOnlyDisk::new(&data, &log);
+    let found = recovery::inspect(&kept).unwrap();
+    assert_eq!(model.check(&kept, &found), model.history.len());
+}
+
+#[test]
 fn a_locked_directory_reports_the_holder() {
     let dir = tempfile::tempdir().unwrap();
     let _first = FileDisk::open(dir.path(), dir.path()).unwrap();

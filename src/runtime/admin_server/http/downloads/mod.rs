@@ -17,7 +17,7 @@ use super::link::InternalClient;
 use crate::admin::node_history::NodeHistory;
 use crate::admin::web::{self, AdminDownload, HttpResponse};
 use crate::control::{PipelineMessage, ServerShared};
-use crate::os::files::FileDisk;
+use crate::os::files::{Directory, FileDisk};
 use axum::response::Response;
 use falconer_client::SessionTicket;
 use falconer_core::log::disk::Disk;
@@ -34,7 +34,6 @@ use hyper::body::{Body, Bytes, Frame};
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use spill::SpillFile;
 use std::io::{self, Write};
-use std::path::Path;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -120,7 +119,7 @@ impl ChunkSender {
 struct ViewSender<'a> {
     sender: &'a ChunkSender,
     view: Weak<TreeView>,
-    spill_dir: &'a Path,
+    spill_dir: Arc<Directory>,
     spill: Option<SpillFile>,
 }
 
@@ -150,7 +149,7 @@ impl ViewSender<'_> {
                 );
                 // The next snapshot and the log must still fit.
                 self.spill = Some(SpillFile::create(
-                    self.spill_dir,
+                    self.spill_dir.clone(),
                     estimate_snapshot_bytes(&view) + 2 * SEGMENT_BYTES as u64,
                 )?);
             } else if let Ok(Ok(permit)) =
@@ -460,7 +459,7 @@ fn send_tree(
     let mut sender = ViewSender {
         sender,
         view: Arc::downgrade(&source.view),
-        spill_dir: disk.dirs().0,
+        spill_dir: disk.data_dir(),
         spill: None,
     };
     if what == AdminDownload::ZooKeeper {

@@ -2,11 +2,12 @@
 //! the tree can be released.
 
 use super::CHUNK_BYTES;
+use crate::os::files::Directory;
 use crate::os::sys;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Dirty pages count towards a container's memory limit, so they are written back after this many
 /// bytes.
@@ -15,7 +16,7 @@ const SYNC_BYTES: u64 = 4 << 20;
 /// A byte queue in an unnamed file, which vanishes when it is dropped or the process ends.
 pub(super) struct SpillFile {
     file: File,
-    dir: PathBuf,
+    dir: Arc<Directory>,
     free_bytes_min: u64,
     read: u64,
     written: u64,
@@ -23,10 +24,10 @@ pub(super) struct SpillFile {
 
 impl SpillFile {
     /// Creates a queue that leaves `free_bytes_min` of the file system free.
-    pub(super) fn create(dir: &Path, free_bytes_min: u64) -> io::Result<SpillFile> {
+    pub(super) fn create(dir: Arc<Directory>, free_bytes_min: u64) -> io::Result<SpillFile> {
         Ok(SpillFile {
-            file: tempfile::tempfile_in(dir)?,
-            dir: dir.into(),
+            file: dir.create_unnamed()?,
+            dir,
             free_bytes_min,
             read: 0,
             written: 0,
@@ -34,7 +35,7 @@ impl SpillFile {
     }
 
     pub(super) fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let (free_bytes, _) = sys::room(&self.dir)?;
+        let (free_bytes, _) = self.dir.room()?;
         if free_bytes.saturating_sub(bytes.len() as u64) < self.free_bytes_min {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -63,7 +64,8 @@ mod tests {
     #[test]
     fn a_spill_file_keeps_the_order_and_leaves_space_free() {
         let dir = tempfile::tempdir().unwrap();
-        let mut spill = SpillFile::create(dir.path(), 0).unwrap();
+        let held = Arc::new(Directory::open(dir.path()).unwrap());
+        let mut spill = SpillFile::create(held.clone(), 0).unwrap();
         let bytes = b"abc".repeat(CHUNK_BYTES / 2);
         for part in bytes.chunks(100_000) {
             spill.push(part).unwrap();
@@ -75,7 +77,7 @@ mod tests {
             bytes
         );
         assert_eq!(
-            SpillFile::create(dir.path(), u64::MAX)
+            SpillFile::create(held.clone(), u64::MAX)
                 .unwrap()
                 .push(b"a")
                 .unwrap_err()

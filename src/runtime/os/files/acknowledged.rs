@@ -1,0 +1,191 @@
+//! The file `acknowledged`, which keeps the next start from serving less than this run has
+//! acknowledged. It exists only while the configured paths do not lead to all of the data.
+//!
+//! ```text
+//! disk <disk id in hexadecimal>
+//! zxid <the last durable zxid in hexadecimal>
+//! path <where the data directory is, if the configured path leads elsewhere>
+//! ```
+//! Unlike a data file, it follows the configured path, because that is where the next start looks.
+//! If the path leads nowhere, the file is in the nearest directory above it, and is named after the
+//! rest of the path: `/srv/a-data.acknowledged` for `/srv/a/data`.
+
+use super::FileDisk;
+use super::displacement::holds_only_own_data;
+use falconer_core::log::superblock::Superblock;
+use falconer_wire::zxid::Zxid;
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+const NAME: &str = "acknowledged";
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct AcknowledgedRecord {
+    /// The file that holds the record.
+    pub file: PathBuf,
+    pub incarnation: u128,
+    pub zxid: Zxid,
+    pub data_dir: Option<PathBuf>,
+}
+
+impl AcknowledgedRecord {
+    fn read(file: PathBuf) -> Option<AcknowledgedRecord> {
+        let text = std::fs::read_to_string(&file).ok()?;
+        let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
+        Some(AcknowledgedRecord {
+            incarnation: u128::from_str_radix(field("disk ")?, 16).ok()?,
+            zxid: Zxid(u64::from_str_radix(field("zxid ")?, 16).ok()?),
+            data_dir: field("path ").map(PathBuf::from),
+            file,
+        })
+    }
+
+    fn write(&self) -> io::Result<()> {
+        let mut text = format!(
+            "disk {:032x}\nzxid {:016x}\n",
+            self.incarnation, self.zxid.0
+        );
+        if let Some(path) = &self.data_dir {
+            text += &format!("path {}\n", path.display());
+        }
+
+        // Overwritten in place, so that a crash cannot leave an earlier record empty.
+        let file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .custom_flags(libc::O_NOFOLLOW)
+            .open(&self.file)?;
+        file.write_all_at(text.as_bytes(), 0)?;
+        file.set_len(text.len() as u64)?;
+        file.sync_data()?;
+        File::open(self.file.parent().expect("the path is absolute"))?.sync_all()
+    }
+}
+
+/// Returns the places of the record for the data directory `configured`, from the inside out.
+fn places(configured: &Path) -> impl Iterator<Item = PathBuf> {
+    configured.ancestors().map(move |above| {
+        let rest = configured.strip_prefix(above).expect("an ancestor");
+        match rest.to_string_lossy().replace('/', "-") {
+            rest if rest.is_empty() => above.join(NAME),
+            rest => above.join(format!("{rest}.{NAME}")),
+        }
+    })
+}
+
+#[derive(Default)]
+pub(super) struct AcknowledgedWrites {
+    durable: AtomicU64,
+    /// The record that this run has last tried to write.
+    written: Mutex<Option<AcknowledgedRecord>>,
+}
+
+impl FileDisk {
+    /// Call before the writes up to `zxid` are acknowledged.
+    pub(crate) fn on_durable(&self, zxid: Zxid) {
+        self.acknowledged.durable.store(zxid.0, Ordering::Relaxed);
+    }
+
+    /// Returns the records that earlier runs have left for this data directory.
+    pub(crate) fn acknowledged_records(&self) -> Vec<AcknowledgedRecord> {
+        // Another user must not prevent the start with a file in a shared directory such as /tmp.
+        let configured = self.data.configured();
+        let dir_owner = configured.metadata().map_or(0, |metadata| metadata.uid());
+        let owners = [dir_owner, rustix::process::geteuid().as_raw()];
+        let is_trusted = |file: &PathBuf| {
+            file.symlink_metadata()
+                .is_ok_and(|metadata| metadata.is_file() && owners.contains(&metadata.uid()))
+        };
+        places(configured)
+            .filter(is_trusted)
+            .filter_map(AcknowledgedRecord::read)
+            .collect()
+    }
+
+    /// Call once the data directory is accepted, formatted or quarantined.
+    pub(crate) fn remove_acknowledged_records(&self) {
+        for record in self.acknowledged_records() {
+            remove(&record);
+        }
+    }
+
+    /// Writes the record if the paths do not lead to all of the data, and otherwise removes it.
+    pub(super) fn update_acknowledged_record(&self, own: &Superblock, is_incomplete: bool) {
+        let written = &self.acknowledged.written;
+        let mut written = written.lock().expect("lock is not poisoned");
+        let next = is_incomplete.then(|| self.next_record(own)).flatten();
+        if next == *written {
+            return;
+        }
+
+        let last = std::mem::replace(&mut *written, next);
+        let is_new_place =
+            last.as_ref().map(|last| &last.file) != written.as_ref().map(|next| &next.file);
+        if let Some(last) = last.filter(|_| is_new_place) {
+            remove(&last);
+        }
+
+        if let Some(next) = &*written
+            && let Err(error) = next.write()
+            && is_new_place
+        {
+            tracing::warn!(
+                path = %next.file.display(),
+                %error,
+                "cannot write this file; a restart on this path may lack acknowledged writes"
+            );
+        }
+    }
+
+    fn next_record(&self, own: &Superblock) -> Option<AcknowledgedRecord> {
+        // The operator has discarded the data, so the next start is meant to be empty.
+        let in_use = self.data.get();
+        if in_use.is_deleted() {
+            return None;
+        }
+
+        // The directory of another server must stay as it is.
+        let configured = self.data.configured();
+        let is_displaced = self.data.is_displaced();
+        if is_displaced && configured.is_dir() && !holds_only_own_data(configured, own) {
+            return None;
+        }
+
+        Some(AcknowledgedRecord {
+            file: places(configured).find(|file| file.parent().is_some_and(Path::is_dir))?,
+            incarnation: own.incarnation,
+            zxid: Zxid(self.acknowledged.durable.load(Ordering::Relaxed)),
+            data_dir: in_use.location().filter(|_| is_displaced),
+        })
+    }
+}
+
+fn remove(record: &AcknowledgedRecord) {
+    // A record that stays behind is harmless: the data that it asks for is there.
+    let _ = std::fs::remove_file(&record.file);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_above_the_directory_is_named_after_the_rest_of_the_path() {
+        assert_eq!(
+            Vec::from_iter(places(Path::new("/srv/a/data"))),
+            [
+                "/srv/a/data/acknowledged",
+                "/srv/a/data.acknowledged",
+                "/srv/a-data.acknowledged",
+                "/srv-a-data.acknowledged"
+            ]
+            .map(PathBuf::from)
+        );
+    }
+}
