@@ -287,6 +287,7 @@ mod tests {
 
     fn plan(servers: u16, observers: u16, base_port: u16) -> LocalEnsemblePlan {
         LocalEnsemblePlan {
+            profile: None,
             servers,
             observers,
             base_port,
