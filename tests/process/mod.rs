@@ -12,9 +12,10 @@ mod zeros;
 #[allow(unused_imports)] // as above
 pub(crate) use child::{Process, send_signal};
 
+use socket2::{Domain, Socket, Type};
 use std::collections::VecDeque;
 use std::ffi::OsString;
-use std::net::{TcpListener, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
@@ -46,9 +47,15 @@ fn reserve(port: u16) -> bool {
     let Ok(claim) = UdpSocket::bind(("127.0.0.1", port)) else {
         return false;
     };
-    if TcpListener::bind(("127.0.0.1", port)).is_err() {
+
+    // The probe must not listen: a child that another test forks now holds it until its exec.
+    let probe = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    probe.set_reuse_address(true).unwrap();
+    let address = SocketAddr::from(([127, 0, 0, 1], port));
+    if probe.bind(&address.into()).is_err() {
         return false;
     }
+
     let mut claims = CLAIMS.lock().unwrap();
     claims.push_front(claim);
     claims.truncate(CLAIMS_MAX);
