@@ -81,7 +81,7 @@ declare_settings! {
         napi_busy_poll_us: u32 = 0, number(0, 10_000);
         /// Longest time for which the leader delays a log write to group more writes into it, in
         /// microseconds. It waits only for as many writes as were recently in flight, so a single
-        /// client is not delayed. With the default, it waits at most half an fsync, and only while
+        /// client is not delayed. With the default, it waits at most one fsync, and only while
         /// that lowers the latency. 0: no delay.
         commit_window_us: u32 = falconer_wire::limits::COMMIT_WINDOW_US_DEFAULT, number(0, 10_000);
         /// Longest time for which a thread that has responded to several clients stays asleep to

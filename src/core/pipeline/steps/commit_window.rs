@@ -5,8 +5,8 @@
 //! fsyncs. The clients that a batch releases usually write again at once, so the next batch waits
 //! for them. A single client is never delayed, because its batch is already as large as expected.
 //!
-//! By default the window is adaptive. It lasts half an fsync, and is skipped ever more often while
-//! the clients do not return in time.
+//! By default the window is adaptive. It lasts one fsync, because a follower's client needs four hops
+//! to return. It is skipped ever more often while the clients do not return in time.
 
 use falconer_wire::limits::COMMIT_WINDOW_US_DEFAULT;
 use falconer_wire::zxid::Zxid;
@@ -15,7 +15,7 @@ use falconer_wire::zxid::Zxid;
 /// waiting would idle the disk.
 const TXNS_MAX: usize = 128;
 /// A shorter wait is within the inaccuracy of a timer, and no client returns that soon.
-const ADAPTIVE_US_MIN: u64 = 200;
+const ADAPTIVE_US_MIN: u64 = 100;
 /// At this penalty, one batch in 65 tries the window.
 const PENALTY_MAX: u32 = 9;
 
@@ -108,7 +108,7 @@ impl CommitWindow {
         // The median disregards a single slow write.
         let mut fsyncs_us = self.fsyncs_us;
         fsyncs_us.sort_unstable();
-        let wait_us = (fsyncs_us[1] / 2).min(self.limit_us);
+        let wait_us = fsyncs_us[1].min(self.limit_us);
         if wait_us < ADAPTIVE_US_MIN {
             0
         } else {
@@ -130,57 +130,171 @@ mod tests {
     const ADAPTIVE: u64 = COMMIT_WINDOW_US_DEFAULT as u64;
     const STEP_US: u64 = 10;
 
-    /// Returns the mean latency, in fsyncs, of writers that each pause for up to `pause_us` after a
-    /// response. The commit follows the leader's fsync by a tenth of it.
-    fn latency(limit_us: u64, fsync_us: u64, writers: usize, pause_us: usize) -> f64 {
-        let mut window = CommitWindow::new(limit_us);
-        let mut rng = SimRng::new(1);
-        let mut arrivals: Vec<u64> = (0..writers).map(|_| rng.below(pause_us) as u64).collect();
-        let mut done_us = None;
-        let mut writes = 0;
-        let mut total_us = 0;
+    /// Servers with equal disks, and writers that are spread over them. The first server leads.
+    #[derive(Clone, Copy, Debug)]
+    struct Scene {
+        servers: usize,
+        /// Each fsync takes up to a quarter more or less.
+        fsync_us: u64,
+        /// One way between two servers.
+        hop_us: u64,
+        /// The round trip of a client's network.
+        client_us: u64,
+        writers: usize,
+        /// After a response, each writer pauses for up to this long.
+        pause_us: usize,
+    }
 
-        for now_us in (0..2000 * fsync_us).step_by(STEP_US as usize) {
-            let open = arrivals.iter().filter(|at_us| **at_us <= now_us).count();
-            if done_us.take_if(|at_us| *at_us <= now_us).is_some() {
-                window.on_fsync(fsync_us);
-                window.on_completed(Zxid::new(1, writes), open);
-            }
-            if window.holds(open, now_us) || done_us.is_some() {
-                continue;
-            }
+    const RACK: Scene = Scene {
+        servers: 3,
+        fsync_us: 1000,
+        hop_us: 50,
+        client_us: 100,
+        writers: 48,
+        pause_us: 600,
+    };
+    const FAST_DISK: Scene = Scene {
+        servers: 1,
+        fsync_us: 150,
+        hop_us: 0,
+        client_us: 30,
+        writers: 8,
+        pause_us: 60,
+    };
 
-            let committed_us = now_us + fsync_us * 11 / 10;
-            for at_us in arrivals.iter_mut().filter(|at_us| **at_us <= now_us) {
-                done_us = Some(now_us + fsync_us);
-                writes += 1;
-                total_us += committed_us - *at_us;
-                *at_us = committed_us + rng.below(pause_us) as u64;
+    /// One write at a time, which takes all batches that have arrived.
+    #[derive(Clone, Default)]
+    struct Log {
+        start_us: u64,
+        end_us: u64,
+    }
+
+    impl Log {
+        /// Returns when a batch that arrives at `at_us` is durable.
+        fn append(&mut self, at_us: u64, fsync_us: u64) -> u64 {
+            if at_us > self.start_us {
+                self.start_us = at_us.max(self.end_us);
+                self.end_us = self.start_us + fsync_us;
             }
+            self.end_us
         }
-        total_us as f64 / f64::from(writes) / fsync_us as f64
+    }
+
+    impl Scene {
+        fn to_leader_us(&self, server: usize) -> u64 {
+            u64::from(server != 0) * self.hop_us
+        }
+
+        /// Returns the mean latency of a write, in fsyncs.
+        fn latency(&self, limit_us: u64) -> f64 {
+            let mut window = CommitWindow::new(limit_us);
+            let mut rng = SimRng::new(1);
+            let mut logs = vec![Log::default(); self.servers];
+            // When each writer's request reaches the leader.
+            let mut arrivals: Vec<u64> = (0..self.writers)
+                .map(|_| rng.below(self.pause_us) as u64)
+                .collect();
+            let mut completed_us = None;
+            let mut writes = 0;
+            let mut total_us = 0;
+
+            for now_us in (STEP_US..2000 * self.fsync_us).step_by(STEP_US as usize) {
+                let open = arrivals.iter().filter(|at_us| **at_us <= now_us).count();
+                if completed_us.take_if(|at_us| *at_us <= now_us).is_some() {
+                    window.on_fsync(logs[0].end_us - logs[0].start_us);
+                    window.on_completed(Zxid::new(1, writes), open);
+                }
+                if window.holds(open, now_us) || completed_us.is_some() || open == 0 {
+                    continue;
+                }
+
+                let mut acks_us = Vec::new();
+                for (server, log) in logs.iter_mut().enumerate() {
+                    let hop_us = self.to_leader_us(server);
+                    let fsync_us = self.fsync_us * (75 + rng.below(51) as u64) / 100;
+                    acks_us.push(log.append(now_us + hop_us, fsync_us) + hop_us);
+                }
+                acks_us.sort_unstable();
+                let committed_us = acks_us[self.servers / 2];
+                completed_us = Some(committed_us.min(logs[0].end_us));
+
+                for (writer, at_us) in arrivals.iter_mut().enumerate() {
+                    if *at_us <= now_us {
+                        let network_us =
+                            self.client_us + 2 * self.to_leader_us(writer % self.servers);
+                        writes += 1;
+                        total_us += committed_us - *at_us + network_us;
+                        *at_us = committed_us + network_us + rng.below(self.pause_us) as u64;
+                    }
+                }
+            }
+            total_us as f64 / f64::from(writes) / self.fsync_us as f64
+        }
+
+        /// Returns the latency with the default window, relative to that without one.
+        fn ratio(&self) -> f64 {
+            self.latency(ADAPTIVE) / self.latency(0)
+        }
     }
 
     #[test]
-    fn blocking_writers_share_one_fsync() {
-        for writers in [2, 3, 15, 48] {
-            assert!(latency(0, 1000, writers, 200) > 1.8, "{writers}");
-            assert!(latency(ADAPTIVE, 1000, writers, 200) < 1.3, "{writers}");
+    fn blocking_writers_in_a_rack_share_one_fsync() {
+        for writers in [3, 15, 48] {
+            let scene = Scene {
+                writers,
+                pause_us: 10 * writers,
+                ..RACK
+            };
+            let fsyncs = [scene.latency(0), scene.latency(ADAPTIVE)];
+            assert!(fsyncs[0] > 1.8 && fsyncs[1] < 1.6, "{scene:?}: {fsyncs:?}");
         }
+    }
+
+    #[test]
+    fn blocking_writers_on_one_server_share_one_fsync() {
+        for writers in [2, 3, 15, 48] {
+            let scene = Scene {
+                servers: 1,
+                writers,
+                pause_us: 200,
+                ..RACK
+            };
+            assert!(scene.latency(0) > 1.7, "{writers}: {}", scene.latency(0));
+            assert!(scene.latency(ADAPTIVE) < 1.3, "{writers}");
+        }
+    }
+
+    #[test]
+    fn blocking_writers_on_a_fast_disk_share_one_fsync() {
+        assert!(FAST_DISK.ratio() < 0.85, "{}", FAST_DISK.ratio());
     }
 
     #[test]
     fn the_window_steps_aside_where_it_does_not_help() {
-        let lone = (1000, 1, 200);
-        let fast_disk = (100, 15, 200);
-        let pausing = (1000, 4, 5000);
-        let independent = [(1000, 60, 200_000), (1000, 100, 50_000)];
-        for (fsync_us, writers, pause_us) in
-            [[lone, fast_disk, pausing].as_slice(), &independent].concat()
-        {
-            let ratio = latency(ADAPTIVE, fsync_us, writers, pause_us)
-                / latency(0, fsync_us, writers, pause_us);
-            assert!(ratio < 1.03, "{writers} writers: {ratio}");
+        // The number of writers, and their longest pause in fsyncs.
+        let lone = (1, 1);
+        let pausing = (4, 5);
+        let independent = [(60, 200), (100, 50)];
+        for base in [RACK, Scene { servers: 1, ..RACK }, FAST_DISK] {
+            for (writers, pause) in [lone, pausing].into_iter().chain(independent) {
+                let scene = Scene {
+                    writers,
+                    pause_us: pause * base.fsync_us as usize,
+                    ..base
+                };
+                assert!(scene.ratio() < 1.03, "{scene:?}: {}", scene.ratio());
+            }
+        }
+
+        // These writers need longer than an fsync to return.
+        for (client_us, pause_us) in [(1000, 60), (0, 300)] {
+            let scene = Scene {
+                client_us,
+                pause_us,
+                writers: 15,
+                ..FAST_DISK
+            };
+            assert!(scene.ratio() < 1.03, "{scene:?}: {}", scene.ratio());
         }
     }
 
