@@ -196,7 +196,7 @@ def test_a_frozen_member_costs_one_timeout(names_all):
 @pytest.mark.parametrize("words", [["status"], ["status", "--ready"], ["status", "--can-stop=1"], ["members"]], ids=" ".join)
 def test_a_busy_server_is_not_reported_as_down(site, words):
     # Only the admin thread asks for the free space, once for each status.
-    with injected(site.servers, "statfs", "delay_enter=500ms"):
+    with injected(site.servers, "fstatfs", "delay_enter=500ms"):
         eventually(lambda: "timed out" in site.falconer("status", "--timeout=450ms").stdout)
         text = site.falconer(*words).stdout
     assert text and not re.search("timed out|responding|cannot be stopped|Cannot tell|skew", text), text

@@ -22,7 +22,7 @@ const GET: MethodFilter = MethodFilter::GET.or(MethodFilter::HEAD);
 /// Like ZooKeeper's AdminServer, the routes outside `/api` treat POST as GET.
 const GET_OR_POST: MethodFilter = GET.or(MethodFilter::POST);
 /// A load balancer that probes with OPTIONS must get the true state, too.
-const PROBE: MethodFilter = GET_OR_POST.or(MethodFilter::OPTIONS);
+const GET_POST_OR_OPTIONS: MethodFilter = GET_OR_POST.or(MethodFilter::OPTIONS);
 const POST_OR_PUT: MethodFilter = MethodFilter::POST.or(MethodFilter::PUT);
 
 const LIVENESS_PATH: &str = "/livez";
@@ -30,11 +30,16 @@ const LIVENESS_PATH: &str = "/livez";
 /// The routes other than AdminServer commands.
 fn routes() -> Vec<Route> {
     let mut routes = vec![
-        route(PROBE, LIVENESS_PATH, Right::Probe, |call| {
+        route(GET_POST_OR_OPTIONS, LIVENESS_PATH, Right::Probe, |call| {
             pages::page(call, Page::Live)
         }),
-        route(PROBE, "/readyz", Right::Probe, pages::ready),
-        route(PROBE, "/ready", Right::Probe, pages::keeper_ready),
+        route(GET_POST_OR_OPTIONS, "/readyz", Right::Probe, pages::ready),
+        route(
+            GET_POST_OR_OPTIONS,
+            "/ready",
+            Right::Probe,
+            pages::keeper_ready,
+        ),
         route(GET_OR_POST, "/metrics", Right::Metrics, |call| {
             pages::page(call, Page::Metrics)
         }),
@@ -316,7 +321,7 @@ mod tests {
         let named = [
             (GET, "GET"),
             (GET_OR_POST, "GET"),
-            (PROBE, "GET"),
+            (GET_POST_OR_OPTIONS, "GET"),
             (MethodFilter::PUT, "PUT"),
             (MethodFilter::DELETE, "DELETE"),
         ];
