@@ -112,13 +112,37 @@ fn spawn_hosted(
     cpu: Option<usize>,
 ) -> Result<ExecutorJoinHandle<()>, StartError> {
     let placement = cpu.map_or(Placement::Unbound, Placement::Fixed);
+    let unstarted = UnstartedExecutor(Some(args.milestones.clone()));
     LocalExecutorBuilder::new(placement)
         .name("executor")
         .io_memory(EXECUTOR_IO_BYTES)
         .ring_depth(EXECUTOR_RING_DEPTH)
         .preempt_timer(EXECUTOR_PREEMPT)
-        .spawn(move || async move { run(args) })
+        .spawn(move || async move {
+            unstarted.on_started();
+            run(args)
+        })
         .map_err(|error| StartError::Thread(error.to_string()))
+}
+
+/// Reports an executor that fails on its own thread. glommio then drops the task without running it,
+/// and the main thread would wait for that core forever.
+struct UnstartedExecutor(Option<mpsc::Sender<LifecycleEvent>>);
+
+impl UnstartedExecutor {
+    fn on_started(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for UnstartedExecutor {
+    fn drop(&mut self) {
+        if let Some(milestones) = self.0.take() {
+            let cause = "glommio cannot set up io_uring; raise the limit on locked memory \
+                         (`ulimit -l`), which all processes of a user share";
+            let _ = milestones.send(LifecycleEvent::Failed(StartError::Thread(cause.into())));
+        }
+    }
 }
 
 fn run(args: CoreThreadArgs) {
