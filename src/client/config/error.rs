@@ -33,7 +33,7 @@ impl fmt::Display for ConfigLocation {
 /// A reason why the configuration cannot be loaded. `Display` prints a single line.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    #[error("{}: cannot be read: {error}", file.display())]
+    #[error("{}: cannot be read: {error}{}", file.display(), access_remedy(error))]
     Unreadable {
         file: PathBuf,
         error: std::io::Error,
@@ -60,4 +60,13 @@ pub enum ConfigError {
     Refused { place: ConfigLocation, what: String },
     #[error("--profile: {name:?} is neither a profile ({known}) nor a file")]
     NoProfile { name: String, known: String },
+}
+
+fn access_remedy(error: &std::io::Error) -> &'static str {
+    match error.kind() {
+        std::io::ErrorKind::PermissionDenied => {
+            ". Give this user access to the file and its directory, with chown or chmod"
+        }
+        _ => "",
+    }
 }

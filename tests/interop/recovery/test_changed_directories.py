@@ -13,6 +13,8 @@ import pytest
 import servers
 from copies import falconer
 from directories import SEGMENTS, read, until, wait_for_segments, wait_for_service, wait_for_voters, with_log_dir, write
+from kazoo.exceptions import KazooException
+from kazoo.handlers.threading import KazooTimeoutError
 from prerequisites import release_binary
 
 pytestmark = drills.MARKS
@@ -170,14 +172,66 @@ def test_the_commonest_changes(make_server, title, path):
     restart_after(make_server({}), CHANGES[title], "together", "kill later", path)
 
 
-def test_moved_files_without_later_writes_are_complete(make_server):
-    server = make_server({})
+@pytest.mark.parametrize("stop", ["terminate", "kill"])
+@pytest.mark.parametrize("name", ["log.0000", "log.0003", "superblock", "newest-segment", "lock"])
+@pytest.mark.parametrize(
+    "command",
+    [
+        "mv data/{name} other",
+        "mv data/{name} other; sleep 3; mv other data/{name}",
+        "ln data/{name} other; rm data/{name}",
+        "cp -a data/{name} other; mv other data/{name}",
+        "cp -a old/{name} data",
+        "mv old/{name} data",
+    ],
+)
+def test_a_server_survives_a_change_to_one_file(make_server, command, name, stop):
+    server = wait_for_segments(make_server({}).start())
+    run(server, f"mkdir old; cp -a --sparse=always data/{name} old")
+    nodes = write(server, "before")
+
+    run(server, command.format(name=name))
+    nodes |= write(server, "after")
+    settle()
+    until(server.log, lambda: "lacks" not in drills.status(server))
+    getattr(server, stop)()
+    assert read(server.start()) == nodes
+
+
+@pytest.mark.needs("root")
+@pytest.mark.parametrize("stop", ["terminate", "kill"])
+@pytest.mark.parametrize("target", ["data", "data/*", "data/log.0000", "data/superblock"])
+@pytest.mark.parametrize("command", ["chmod 0", "chmod a-w", "chown 12345"])
+def test_a_change_of_the_owner_or_the_mode_loses_nothing(make_server, command, target, stop):
+    # Without these capabilities, root is subject to the permissions.
+    server = make_server({}, prefix=["setpriv", "--bounding-set=-dac_override,-dac_read_search"])
+    nodes = write(wait_for_segments(server.start()), "before")
+
+    subprocess.run(f"{command} {target}", shell=True, cwd=server.home, check=True)
+    # The server exits if it cannot update its superblock.
+    with contextlib.suppress(KazooException, KazooTimeoutError):
+        nodes |= write(server, "after")
+    settle()
+    getattr(server, stop)()
+
+    drills.assert_exits(server, "with chown or chmod")
+    subprocess.run("chown -R root data; chmod -R u+rwX data", shell=True, cwd=server.home, check=True)
+    assert read(server.start()) >= nodes
+
+
+def move_files(server):
+    """Starts the server and moves its files. Returns the nodes in them, once the server has replaced the files."""
     change = CHANGES["move files"]
     prepare(server, change, "data")
     nodes = write(wait_for_segments(server.start()), "before")
-
     run(server, change.command)
     wait_for_repair(server, change)
+    return nodes
+
+
+def test_moved_files_without_later_writes_are_complete(make_server):
+    server = make_server({})
+    nodes = move_files(server)
     server.terminate()
     use_other(server, "data")
     assert read(server.start()) == nodes
@@ -185,11 +239,7 @@ def test_moved_files_without_later_writes_are_complete(make_server):
 
 def test_recover_names_the_directory_with_the_later_writes(make_server):
     server = make_server({})
-    change = CHANGES["move files"]
-    prepare(server, change, "data")
-    nodes = write(wait_for_segments(server.start()), "before")
-    run(server, change.command)
-    wait_for_repair(server, change)
+    nodes = move_files(server)
     write(server, "after")
     server.terminate()
 

@@ -21,7 +21,6 @@ use std::time::{Duration, Instant};
 const REPORTED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// What other programs have done to the directories.
-#[derive(Default)]
 pub(crate) struct FileChanges {
     /// The names of the data files that are missing.
     pub missing: Vec<String>,
@@ -209,8 +208,11 @@ impl FileDisk {
             .insert(name, Instant::now())
             .is_none();
         if is_new {
-            tracing::warn!(%path, "another program has deleted, moved or overwritten a data file; replacing it in \
-                 this directory, which stays the one to restart on");
+            tracing::warn!(
+                %path,
+                "another program has deleted, moved or overwritten a data file; replacing it here, \
+                 so restart the server on this path"
+            );
         }
     }
 
