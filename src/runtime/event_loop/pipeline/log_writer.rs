@@ -109,7 +109,7 @@ impl LogWriter {
         }
 
         if offset == FIRST_FRAME {
-            self.disk.leave_previous_segment();
+            self.disk.leave_earlier_segments();
         }
         let newest = last.or_else(|| self.disk.newest_segment());
         Ok(newest.expect("a frame follows a header"))

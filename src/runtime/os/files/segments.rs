@@ -21,6 +21,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Bounds the reads of one check of the newest segment.
 const FRAMES_CHECKED_MAX: usize = 32;
+/// Bounds the descriptors of an idle server whose segments a job archives again and again.
+const EARLIER_MAX: usize = 8;
 
 pub(crate) struct OpenSegment {
     pub header: SegmentHeader,
@@ -124,8 +126,9 @@ pub(super) struct OpenSegments(Mutex<SegmentFiles>);
 #[derive(Default)]
 struct SegmentFiles {
     newest: Option<Arc<OpenSegment>>,
-    /// The one before, until the newest gets its first frame.
-    previous: Option<Arc<OpenSegment>>,
+    /// Those before it, until a later one gets a frame. An idle log starts segments without frames
+    /// while it replaces missing files.
+    earlier: Vec<Arc<OpenSegment>>,
 }
 
 impl FileDisk {
@@ -148,13 +151,13 @@ impl FileDisk {
     ) -> Result<Arc<OpenSegment>, Errno> {
         let segment = OpenSegment::new(header, self.open_to_reuse(header.slot, bytes)?);
 
-        // A header that the disk has refused is written again.
-        let newest = self.newest_segment();
-        if let Some(previous) = newest.filter(|newest| newest.header != header) {
-            self.leave_previous_segment();
-            // An open file keeps its disk space.
-            let previous = Some(previous).filter(|previous| !previous.is_deleted());
-            self.segment_files().previous = previous;
+        // A header that the disk has refused is written again. An open file keeps its disk space.
+        let is_kept = |last: &Arc<OpenSegment>| last.header != header && !last.is_deleted();
+        if let Some(last) = self.newest_segment().filter(is_kept) {
+            if self.segment_files().earlier.len() == EARLIER_MAX {
+                self.leave_earlier_segments();
+            }
+            self.segment_files().earlier.push(last);
         }
 
         let replaced = self.segment_files().newest.replace(segment.clone());
@@ -163,24 +166,25 @@ impl FileDisk {
         Ok(segment)
     }
 
-    /// Closes the previous segment, and leaves a note in it if it was moved. Call before the first
+    /// Closes the earlier segments, and leaves a note in those that were moved. Call before the first
     /// frame of a segment. Until then the moved files lack no write, so a server may start on them.
-    pub(crate) fn leave_previous_segment(&self) {
-        let Some(previous) = self.segment_files().previous.take() else {
-            return;
-        };
+    pub(crate) fn leave_earlier_segments(&self) {
+        let earlier = std::mem::take(&mut self.segment_files().earlier);
         let dir = self.log().get();
-        if !dir.has_lost(&previous.name(), &previous.file) || previous.is_deleted() {
-            return;
-        }
 
-        let log_dir = dir.location().unwrap_or_else(|| dir.path().into());
-        if let Err(error) = previous.note_continuation(&log_dir) {
-            tracing::error!(
-                path = previous.name(),
-                %error,
-                "cannot mark a moved segment as outdated; do not start a server on the moved files"
-            );
+        for segment in earlier {
+            if !dir.has_lost(&segment.name(), &segment.file) || segment.is_deleted() {
+                continue;
+            }
+
+            let log_dir = dir.location().unwrap_or_else(|| dir.path().into());
+            if let Err(error) = segment.note_continuation(&log_dir) {
+                tracing::error!(
+                    path = segment.name(),
+                    %error,
+                    "cannot mark a moved segment as outdated; do not start a server on the moved files"
+                );
+            }
         }
     }
 
