@@ -208,8 +208,8 @@ impl FindingList {
                     "{name} lacks data files: {}.",
                     status.symptoms.missing_files.join(", ")
                 ),
-                "Keep it running: it replaces them from memory. Stop the job that deletes or \
-                 moves files in its directories.",
+                "Keep it running: it replaces them from memory, a snapshot only after a further \
+                 write. Stop the job that deletes or moves files in its directories.",
             );
         }
         if !status.symptoms.replaced_files.is_empty() {

@@ -93,11 +93,18 @@ def use_other(server, name, other="other"):
 
 
 def wait_for_repair(server, change):
+    def is_repaired():
+        text = drills.status(server)
+        # The remedy that the status names. Opening a session is a write.
+        if re.search(r"lacks data files: [^!]*snapshot\.", text):
+            read(server)
+        return "has replaced them" in text and "lacks" not in text
+
     until(server.log, lambda: change.report in server.log())
     if change.report == DISPLACED:
         drills.wait_for_status(server, DISPLACED)
     else:
-        until(server.log, lambda: re.search("has replaced them", text := drills.status(server)) and "lacks" not in text)
+        until(server.log, is_repaired)
 
 
 def settle():
@@ -227,6 +234,18 @@ def move_files(server):
     run(server, change.command)
     wait_for_repair(server, change)
     return nodes
+
+
+def test_a_snapshot_without_a_later_write_is_replaced_after_the_next_one(make_server):
+    server = make_server({})
+    nodes = move_files(server)
+    run(server, "rm data/snapshot.*")
+    drills.wait_for_status(server, "a snapshot only after a further write")
+
+    nodes |= write(server, "after")
+    until(server.log, lambda: "lacks" not in drills.status(server))
+    server.kill()
+    assert read(server.start()) == nodes
 
 
 def test_moved_files_without_later_writes_are_complete(make_server):
