@@ -48,6 +48,11 @@ fn salvage_overwritten<D: Disk>(
     superblock: Superblock,
     headers: &[SegmentHeader],
 ) -> Option<Salvage> {
+    // This superblock has replaced a quarantined one, which still describes the log and its snapshots.
+    if superblock.after_damage {
+        return None;
+    }
+
     let salvage_cluster = |cluster: u128| {
         let (own, foreign): (Vec<SegmentHeader>, Vec<SegmentHeader>) =
             headers.iter().partition(|header| header.cluster == cluster);
