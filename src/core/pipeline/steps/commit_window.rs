@@ -181,7 +181,7 @@ mod tests {
     }
 
     impl Scene {
-        fn to_leader_us(&self, server: usize) -> u64 {
+        fn leader_distance_us(&self, server: usize) -> u64 {
             u64::from(server != 0) * self.hop_us
         }
 
@@ -210,7 +210,7 @@ mod tests {
 
                 let mut acks_us = Vec::new();
                 for (server, log) in logs.iter_mut().enumerate() {
-                    let hop_us = self.to_leader_us(server);
+                    let hop_us = self.leader_distance_us(server);
                     let fsync_us = self.fsync_us * (75 + rng.below(51) as u64) / 100;
                     acks_us.push(log.append(now_us + hop_us, fsync_us) + hop_us);
                 }
@@ -221,7 +221,7 @@ mod tests {
                 for (writer, at_us) in arrivals.iter_mut().enumerate() {
                     if *at_us <= now_us {
                         let network_us =
-                            self.client_us + 2 * self.to_leader_us(writer % self.servers);
+                            self.client_us + 2 * self.leader_distance_us(writer % self.servers);
                         writes += 1;
                         total_us += committed_us - *at_us + network_us;
                         *at_us = committed_us + network_us + rng.below(self.pause_us) as u64;
