@@ -427,7 +427,7 @@ impl RunPlan {
         {
             plan.roll_upgrades(&mut SimRng::new(seed ^ 0x0b5e));
         }
-        // The checker learns of a local session from the response, which nobody would receive.
+        // The checker learns of a local session from the response, which no client would receive.
         plan.local_sessions &= plan.voters > 1 && !plan.half_open;
 
         // A server whose log is under repair reports no position, so the others might wait for it
