@@ -134,6 +134,14 @@ def test_a_failing_backup_alerts(deploy, tmp_path):
         expect(tmp_path, with_backup(ENDS, ENDS), *named("BackupDown"))
 
 
+@pytest.mark.parametrize("deploy", [manual, chart, manifest])
+def test_a_leak_alerts_while_the_process_is_far_from_its_limit(deploy, tmp_path):
+    own = deploy()
+    gauges = {"falconer_client_memory_percent": "10x20 80x20", "falconer_memory_bytes": "50x40", "falconer_memory_limit_bytes": "100x40"}
+    leaking = [series(metric, own["server"], values, instance="server0") for metric, values in gauges.items()]
+    expect(tmp_path, ensemble(own) + leaking, *named("MemoryLow"))
+
+
 @pytest.mark.parametrize(
     "gauges",
     [
@@ -141,8 +149,10 @@ def test_a_failing_backup_alerts(deploy, tmp_path):
         {"falconer_certificate_days_left": "0x40", "falconer_certificate_overdue": "0x40"},
         {"falconer_behind_txns": "20000x40", "proposal_count": "0+6e6x40"},
         {"falconer_start_time_seconds": "1x10 2x4 3x4 4x20"},
+        {"falconer_client_memory_percent": "79x40"},
+        {"falconer_client_memory_percent": "10x28 100 100 10x10"},
     ],
-    ids=["small volume", "certificate for a day", "lag of 100 ms", "three rolling restarts"],
+    ids=["small volume", "certificate for a day", "lag of 100 ms", "three rolling restarts", "many watches", "burst of reads"],
 )
 def test_an_ordinary_deployment_is_quiet(gauges, tmp_path):
     labels = manual()["server"] | {"instance": "server0"}

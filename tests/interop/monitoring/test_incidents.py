@@ -12,7 +12,7 @@ from datetime import datetime
 
 import host_disk
 import pytest
-from incidents import INCIDENTS, NETWORK_INCIDENTS
+from incidents import INCIDENTS, NETWORK_INCIDENTS, repeating
 from kazoo.client import KazooClient
 from kazoo.exceptions import KazooException
 from kazoo.handlers.threading import KazooTimeoutError
@@ -149,6 +149,21 @@ def test_a_new_short_lived_certificate_is_no_incident(days):
         prometheus = monitor(site.start(), speedup=600)
         assert prometheus.values("falconer_certificate_days_left") == [days - 1]
         assert not prometheus.values('ALERTS{alertname="FalconerCertificateEnds"}')
+        assert client_works(site)
+
+
+def test_the_crash_loop_of_a_standalone_server_alerts():
+    """No peer sees it restart, so `falconer status` has no finding."""
+    with Site(1) as site:
+        prometheus = monitor(site.start(), speedup=1)
+        [server] = site.servers
+
+        def crash():
+            server.kill()
+            server.start()
+
+        with repeating(crash, 5):
+            eventually(lambda: firing(prometheus, "CrashLoop"), 90, 1)
         assert client_works(site)
 
 

@@ -16,6 +16,8 @@ from dataclasses import dataclass
 import prerequisites
 import servers
 import wire
+from crowds import watch_megabyte
+from feed_consumer import connect, metric
 from on_call import SECRET, Site, delayed_log, frozen, killed, restart, wipe, write_secret
 
 
@@ -178,6 +180,17 @@ def watch_leak(site):
     threading.Thread(target=watch_more).start()
     yield
     stop.set()
+
+
+@contextlib.contextmanager
+def growing_watches(site):
+    """The leak stops before the server delays anyone."""
+    [server] = site.servers
+    leaker, names = connect(server.port), itertools.count()
+    while metric(server, "client_memory_percent") < 85:
+        watch_megabyte(leaker, next(names))
+    yield
+    leaker.close()
 
 
 @contextlib.contextmanager
@@ -377,6 +390,16 @@ INCIDENTS = {
         "sessions_max",
         1,
         setting("limits.sessions_max", 20),
+    ),
+    "watches fill the memory": Incident(
+        "linkerd/linkerd#2460",
+        growing_watches,
+        True,
+        "MemoryLow",
+        "for watches",
+        "for watches",
+        1,
+        setting("limits.memory_bytes_max", 192 << 20),
     ),
     "watch leak": Incident(
         "linkerd/linkerd#2460",
