@@ -153,7 +153,8 @@ def test_three_recoveries_in_a_row(make_ensemble, set_days_ahead, tmp_path, seed
 
 
 @pytest.mark.sample
-def test_a_rebuild_with_the_reported_zxid_lets_rejected_clients_return(make_server, tmp_path):
+@pytest.mark.parametrize("spell", [hex, str])
+def test_a_rebuild_with_the_reported_zxid_lets_rejected_clients_return(make_server, tmp_path, spell):
     server = make_server({"admin.serverPort": 0}).start()
     falconer("backup", tmp_path / "backup", "--server", server.hosts)
 
@@ -168,7 +169,7 @@ def test_a_rebuild_with_the_reported_zxid_lets_rejected_clients_return(make_serv
         seen = write_with(client).mzxid
         wait_for_status(restore_on_a_new_disk(), hex(seen))
         server.terminate()
-        rebuild(server, f"{RECOVER.strip()} --after {hex(seen)}")
+        rebuild(server, f"{RECOVER.strip()} --after {spell(seen)}")
         assert write_with(client).mzxid > seen > 1 << 60
     finally:
         end(client)
