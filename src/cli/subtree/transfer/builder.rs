@@ -6,7 +6,7 @@
 
 use super::SubtreeEntry;
 use super::plan::{ChangePlan, RejectedChange, set_acl};
-use super::sequence::{SCRATCH_NAME, count_children, parent, step};
+use super::sequence::{SCRATCH_NAME, parent, step};
 use super::trial::WRONG_VERSION;
 use crate::connection::{ClientConnection, WINDOW};
 use crate::error::CliError;
@@ -19,7 +19,6 @@ use falconer_runtime::logging::stderr_line;
 use falconer_wire::acl_text::EncodedAcl;
 use falconer_wire::code::Code;
 use falconer_wire::request::{OPEN_ACL, Request};
-use std::collections::HashSet;
 
 /// Create and delete advance a sequence counter, and admin sets the final ACL.
 const CREATE_DELETE_ADMIN: u32 = 4 | 8 | 16;
@@ -126,13 +125,8 @@ impl Builder {
 
 /// Returns the positions of the creates that have an ACL, and get children or a sequence counter.
 fn protected_parents(plan: &ChangePlan) -> Vec<usize> {
-    let children = count_children(plan.create.iter().map(|entry| entry.path.as_str()));
-    let advanced: HashSet<&str> = plan
-        .advance
-        .iter()
-        .map(|advance| advance.path.as_str())
-        .collect();
-    let is_parent = |path: &str| children.contains_key(path) || advanced.contains(path);
+    let parents = plan.planned_parents();
+    let is_parent = |path: &str| parents.has_children(path) || parents.has_advance(path);
     let creates = plan.create.iter().enumerate();
     creates
         .filter(|(_, entry)| entry.acl.is_some() && is_parent(&entry.path))

@@ -3,7 +3,7 @@
 pub(crate) use super::rejection::RejectedChange;
 
 use super::SubtreeEntry;
-use super::sequence::{CounterAdvance, CounterOptions, count_children};
+use super::sequence::{CounterAdvance, CounterOptions, count_children, parent};
 use crate::connection::ClientConnection;
 use crate::error::CliError;
 use crate::output::CommandOutput;
@@ -13,6 +13,7 @@ use falconer_wire::limits::FRAME_BYTES_MAX;
 use falconer_wire::request::{AclList, MultiOps, OPEN_ACL, Request};
 use serde::Serialize;
 use serde_json::json;
+use std::collections::HashSet;
 use std::fmt::{self, Display};
 use std::ops::AddAssign;
 
@@ -35,7 +36,32 @@ pub(crate) struct ChangePlan {
     pub protect: Vec<SubtreeEntry>,
 }
 
+/// What a plan does below the nodes that it creates.
+pub(super) struct PlannedParents<'p> {
+    with_children: HashSet<&'p str>,
+    with_advance: HashSet<&'p str>,
+}
+
+impl PlannedParents<'_> {
+    pub(super) fn has_children(&self, path: &str) -> bool {
+        self.with_children.contains(path)
+    }
+
+    pub(super) fn has_advance(&self, path: &str) -> bool {
+        self.with_advance.contains(path)
+    }
+}
+
 impl ChangePlan {
+    pub(super) fn planned_parents(&self) -> PlannedParents<'_> {
+        let with_children = self.create.iter().filter_map(|entry| parent(&entry.path));
+        let with_advance = self.advance.iter().map(|advance| advance.path.as_str());
+        PlannedParents {
+            with_children: with_children.collect(),
+            with_advance: with_advance.collect(),
+        }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.tally() == ChangeCounts::default()
     }

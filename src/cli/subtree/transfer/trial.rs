@@ -6,7 +6,7 @@
 
 use super::SubtreeEntry;
 use super::plan::{ChangePlan, RejectedChange, TXN_BYTES_MAX, encoded_bytes, set_acl};
-use super::sequence::{self, count_children, parent};
+use super::sequence::{self, parent};
 use crate::connection::{ClientConnection, WINDOW};
 use crate::error::CliError;
 use crate::path::{ROOT, child};
@@ -107,12 +107,7 @@ impl StandIn<'_> {
 /// Returns one stand-in for each existing parent, and one for each combination of ACL, type and
 /// required permissions.
 fn stand_ins<'p>(plan: &'p ChangePlan, connection: &ClientConnection) -> Vec<StandIn<'p>> {
-    let children = count_children(plan.create.iter().map(|entry| entry.path.as_str()));
-    let advanced: HashSet<&str> = plan
-        .advance
-        .iter()
-        .map(|advance| advance.path.as_str())
-        .collect();
+    let parents = plan.planned_parents();
     let mut created: HashSet<String> = plan.parents.iter().cloned().collect();
     let mut anchor = plan
         .parents
@@ -128,8 +123,8 @@ fn stand_ins<'p>(plan: &'p ChangePlan, connection: &ClientConnection) -> Vec<Sta
             anchor = existing.to_owned();
         }
         created.insert(full_path);
-        let has_children = children.contains_key(entry.path.as_str());
-        let has_advance = advanced.contains(entry.path.as_str());
+        let has_children = parents.has_children(&entry.path);
+        let has_advance = parents.has_advance(&entry.path);
         let acl = entry.acl.as_ref().map(|acl| acl_text::text(&acl.list()));
         if seen.insert((
             anchor.clone(),
