@@ -19,6 +19,7 @@ use crate::subtree::transfer::sequence::{SCRATCH_NAME, advance_some, parent};
 use crate::subtree::transfer::{READ_AT_ONCE, SubtreeEntry, reports_types, warn_about_types};
 use crate::subtree::walk::SYSTEM;
 use falconer_core::tree::owner::NodeOwner;
+use falconer_runtime::logging::stderr_line;
 use falconer_wire::code::Code;
 use falconer_wire::request::Request;
 use falconer_wire::zxid::Zxid;
@@ -636,6 +637,15 @@ impl<'a> MirrorTask<'a> {
                 self.target.name
             )));
         }
+        // The temporary identity of `load` ends with its process, so the next mirror could neither
+        // finish the copy nor correct its ACLs.
+        if rejected.code == Code::NO_AUTH {
+            stderr_line!(
+                "a mirror must be allowed to write to its own copies, whose ACLs are the source's: \
+                 pass --auth, or copy a subtree that no longer changes with `dump` and `load` first"
+            );
+        }
+
         self.rejections += 1;
         if !rejected.is_overtaken() || self.rejections > REJECTIONS_MAX {
             return Err(rejected.error());

@@ -228,6 +228,18 @@ def test_a_mirror_that_cannot_copy_a_counter_fails(source, target, session, root
     assert b"sequence counter" in done.stderr and b"equal" not in done.stdout
 
 
+def test_a_mirror_accepts_a_read_only_subtree_that_was_loaded(source, target, session, root):
+    falconer("load", f"{root}/fixed", "--server", source.hosts, stdin=read_only_dump(1))
+    mirror = ("mirror", source.hosts + root, target.hosts + root, "--once")
+    assert b"`dump` and `load`" in falconer(*mirror, code=1).stderr
+
+    dump = falconer("dump", f"{root}/fixed", "--server", source.hosts).stdout
+    falconer("load", f"{root}/fixed", "--server", target.hosts, stdin=dump)
+    session.create(f"{root}/changing")
+    assert b"equal" in falconer(*mirror).stdout
+    assert describe(wire.open_session(target.port), root, types=False) == describe(session, root, types=False)
+
+
 def test_a_dump_without_counters_implies_them(source, session, root):
     falconer("load", root, "--server", source.hosts, stdin=b'{"path":"/"}\n{"path":"/item-0000000007"}\n')
     assert session.create(f"{root}/item-", flags=wire.SEQUENTIAL) == f"{root}/item-0000000008"
