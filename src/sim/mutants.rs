@@ -472,6 +472,10 @@ pub const MUTANTS: &[(&str, &str)] = &[
         "an abandoned connection attempt expires a session whose client is on another server",
     ),
     (
+        "EvictionOnlyDropsWatches",
+        "a server that is short of memory drops a connection's watches and leaves it open",
+    ),
+    (
         "NewVersionTooEarly",
         "a leader uses a version that not all servers support",
     ),

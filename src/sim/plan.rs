@@ -270,6 +270,8 @@ pub struct RunPlan {
     pub limited_server: Option<u16>,
     /// What each server has for trees and their old versions, beyond the size of an empty tree.
     pub tree_room_bytes: Option<usize>,
+    /// What each host has for the buffers and watches of clients, until the faults end.
+    pub client_room_bytes: Option<u64>,
     /// A snapshot is due after this much logged payload.
     pub log_bytes_max: Option<u64>,
     /// Logs grow for lagging peers, as they do in every run with a rollback.
@@ -336,6 +338,7 @@ impl RunPlan {
             leaderless_ms: None,
             limited_server: None,
             tree_room_bytes: None,
+            client_room_bytes: None,
             log_bytes_max: None,
             retains_logs: false,
             faults: Vec::new(),
@@ -548,7 +551,7 @@ impl RunPlan {
         }
     }
 
-    /// Limits the memory for trees, or the log between snapshots, in some runs.
+    /// Limits the memory for trees or clients, or the log between snapshots, in some runs.
     fn roll_limits(&mut self, rng: &mut SimRng) {
         // That scenario times the commits, which paced writes and snapshots would delay.
         if self.has_sustained_slowness() {
@@ -557,6 +560,7 @@ impl RunPlan {
 
         self.tree_room_bytes = rng.chance(15).then(|| *rng.pick(&[0, 16 << 10, 256 << 10]));
         self.log_bytes_max = rng.chance(15).then(|| *rng.pick(&[4 << 10, 32 << 10]));
+        self.client_room_bytes = rng.chance(12).then(|| *rng.pick(&[0, 2 << 10, 16 << 10]));
     }
 
     /// Adds a rolling upgrade to some runs.

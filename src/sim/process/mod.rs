@@ -2,6 +2,7 @@
 //! rings, mailboxes and background threads. External effects are emitted as [`ProcessEffect`]. It
 //! accesses the disk only to start and to load snapshots.
 
+mod memory;
 mod settings;
 
 pub use settings::{ProcessSettings, waiting_config};
@@ -33,6 +34,7 @@ use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::limits::COMMIT_RING_SLOTS;
 use falconer_wire::members::Members;
 use falconer_wire::zxid::Zxid;
+use memory::SmallPool;
 use settings::{
     HASH_SEED, SCRUB_INTERVAL_MS, TICK_MS, log_config, node_config, pipeline_config,
     replica_config, roster, server_options,
@@ -154,6 +156,8 @@ pub struct SimProcess {
     scrubbing: Option<Arc<TreeView>>,
     /// The connections that were just closed because the lease has ended, with their shards.
     pub(crate) lease_closes: Vec<(usize, ConnId)>,
+    /// `None` if memory is endless.
+    pub(crate) pool: Option<Arc<SmallPool>>,
 }
 
 /// The inputs pending for the pipeline's next loop iteration.
@@ -230,6 +234,8 @@ impl SimProcess {
         );
         let options = server_options(settings);
         let shard_config = replica_config(settings, boot);
+        let pool = settings.client_room_bytes.map(SmallPool::new);
+        let budgets = pool.clone().map(SmallPool::budgets);
         let build_shard = |k: usize| {
             let config = ShardConfig {
                 shard: k as u16,
@@ -239,7 +245,11 @@ impl SimProcess {
                 watch_replay: options.watch_replay && k + 1 == settings.shards,
                 ..options.clone()
             };
-            options.shard(config, tree.view().clone(), Arc::default())
+            options.shard(
+                config,
+                tree.view().clone(),
+                budgets.clone().unwrap_or_default(),
+            )
         };
         let shard = |k| SimShard {
             replica: build_shard(k),
@@ -321,6 +331,7 @@ impl SimProcess {
             stops: false,
             scrubbing: None,
             lease_closes: Vec::new(),
+            pool,
         };
         if !settings.tight {
             process
@@ -355,6 +366,10 @@ impl SimProcess {
     /// Takes responses, then applies published batches. The order matters: responses belong between
     /// transactions.
     fn hear(&mut self, k: usize, now_ms: u64, mut applied: impl FnMut(&TreeView)) {
+        if let Some(pool) = &self.pool {
+            pool.measure(self.shards.iter().map(|shard| &shard.replica));
+        }
+
         let shard = &mut self.shards[k];
         shard.replica.begin_iteration(now_ms * 1000);
         while let Some(message) = shard.responses.pop_front() {

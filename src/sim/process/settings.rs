@@ -67,6 +67,8 @@ pub struct ProcessSettings {
     pub tunes: bool,
     /// See [`crate::plan::RunPlan::tree_room_bytes`].
     pub(crate) tree_room_bytes: Option<usize>,
+    /// See [`crate::plan::RunPlan::client_room_bytes`].
+    pub(crate) client_room_bytes: Option<u64>,
     pub(crate) log_bytes_max: Option<u64>,
     pub(crate) adaptive_window: bool,
     /// Persists watermarks frequently and retains logs for lagging peers. Otherwise more syncs use

@@ -732,6 +732,7 @@ impl World {
             offloads: self.plan.offloads,
             tunes: self.plan.tunes,
             tree_room_bytes: self.plan.tree_room_bytes,
+            client_room_bytes: self.plan.client_room_bytes.filter(|_| !self.net.calm),
             log_bytes_max: self.plan.log_bytes_max,
             adaptive_window: self.plan.adaptive_window,
             takes_notes: self.plan.retains_logs
@@ -833,6 +834,9 @@ impl World {
             machine.full_until_us = 0;
             machine.uses_reserve_until_us = 0;
             machine.disk.set_full(false);
+            if let Some(pool) = machine.process.as_ref().and_then(|own| own.pool.as_ref()) {
+                pool.heal();
+            }
             if machine.process.is_none() {
                 self.after(1000, SimEvent::Restart { server });
             }

@@ -17,6 +17,7 @@ const RARE: &[&str] = &[
     "clients disconnected because the lease expired",
     "clients of a deposed leader wait for the next leader",
     "committed batch held for earlier responses",
+    "connection closed for lack of memory",
     "corrupt log repaired",
     "disk quarantined for lost acknowledged writes",
     "edited server list proposed",

@@ -117,6 +117,12 @@ impl Shard {
             .pool()
             .select_victims(cx.config.shard, conns, cx.now_ms);
         for (.., id) in &ranked[..count] {
+            falconer_wire::mark!("connection closed for lack of memory");
+            if falconer_wire::mutant!(EvictionOnlyDropsWatches) {
+                self.delivery.watches_mut().drop_conn(*id, usize::MAX);
+                continue;
+            }
+
             let watch_bytes = self.watches().memory_of(*id);
             self.with_conn(*id, |shard, conn| {
                 shard.cx.close_for_memory(conn, watch_bytes)

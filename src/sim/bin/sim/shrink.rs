@@ -91,6 +91,10 @@ impl PlanShrinker<'_> {
             priorities: false,
             ..self.best.clone()
         });
+        self.take(RunPlan {
+            client_room_bytes: None,
+            ..self.best.clone()
+        });
         for part in [2, 4, 8, 16] {
             let last_ms = self.best.faults.last().map_or(0, |(at_ms, _)| *at_ms);
             let duration_ms = self.best.duration_ms
