@@ -115,6 +115,8 @@ impl Watches {
         let work = copy.watchers.len() + copy.path.len() / BYTES_PER_WORK;
         self.paths.remove(from);
         let to = self.paths.insert(copy);
+        // A paged listing relies on this; see `WatchTableCursor`.
+        debug_assert!(to <= from);
 
         if to != from {
             self.renumber(from, to);
@@ -165,7 +167,8 @@ impl Watches {
 mod tests {
     use super::*;
     use crate::conn_id::ConnId;
-    use crate::watch::{WatchKind, WatcherType};
+    use crate::watch::{WatchKind, WatchTableCursor, WatcherType};
+    use std::collections::BTreeSet;
 
     const LEAKER: ConnId = ConnId(1);
     const BYSTANDER: ConnId = ConnId(2);
@@ -199,6 +202,25 @@ mod tests {
 
         let is_watched = |path: &String| watches.check(path, BYSTANDER, WatcherType::Data);
         assert!(paths().filter(is_watched).eq(paths().step_by(20)));
+    }
+
+    #[test]
+    fn a_paged_listing_misses_no_watch_that_moves() {
+        for pages_first in [0, 5, 10] {
+            let mut watches = after_a_leak();
+            let mut listed = BTreeSet::new();
+            let mut next = Some(WatchTableCursor::default());
+            for page in 0.. {
+                let Some(from) = next else { break };
+                next = watches.for_each_data(from, 30_000, |_, path| {
+                    listed.insert(path.to_owned());
+                });
+                if page >= pages_first {
+                    watches.compact(true, 0);
+                }
+            }
+            assert_eq!(listed.len(), 5000, "after {pages_first} pages");
+        }
     }
 
     #[test]

@@ -274,11 +274,23 @@ pub struct DataWatches {
 }
 
 /// A cursor over all watches that stays valid when watches change. The default is the start.
-/// It can miss a watch that is set meanwhile, or that a shard moves to free memory.
-#[derive(Clone, Copy, Default)]
+/// It can miss a watch that is set meanwhile, and repeat one that a shard moves to free memory.
+///
+/// It descends through a connection's slots. Compaction moves paths only downwards, so none passes
+/// the cursor unseen.
+#[derive(Clone, Copy)]
 pub struct WatchTableCursor {
     conn: u64,
     at: u32,
+}
+
+impl Default for WatchTableCursor {
+    fn default() -> WatchTableCursor {
+        WatchTableCursor {
+            conn: 0,
+            at: u32::MAX,
+        }
+    }
 }
 
 /// All watches of one shard.
@@ -708,10 +720,8 @@ impl Watches {
         mut visit: impl FnMut(ConnId, &str),
     ) -> Option<WatchTableCursor> {
         for &conn in self.conn_order.range(from.conn..) {
-            for &at in self.conns[&conn]
-                .paths
-                .range(if conn == from.conn { from.at } else { 0 }..)
-            {
+            let highest = if conn == from.conn { from.at } else { u32::MAX };
+            for &at in self.conns[&conn].paths.range(..=highest).rev() {
                 if bytes == 0 {
                     return Some(WatchTableCursor { conn, at });
                 }
