@@ -233,7 +233,7 @@ impl ShardContext {
                 sequence,
                 xid,
                 opcode,
-                at_us: self.now_us,
+                at_us: conn.held_back_us.unwrap_or(self.now_us),
                 echo_bytes: echo.len(),
                 price: total_cost,
                 changes_before,

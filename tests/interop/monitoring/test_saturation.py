@@ -1,5 +1,6 @@
 """A server with one saturated thread or disk: where it places new connections, and what its metrics and the load generator report."""
 
+import itertools
 import json
 import os
 import re
@@ -10,7 +11,10 @@ from contextlib import contextmanager
 import pytest
 import servers
 import wire
+from copies import falconer
+from incidents import repeating
 from loadgen_runs import LOADGEN, loadgen
+from sessions import end, kazoo_client
 from slow_links import slow_down_fsync
 
 pytestmark = [pytest.mark.long_only(part="workloads"), pytest.mark.falconer_only("ZooKeeper has no shards"), pytest.mark.time_limit(120)]
@@ -70,18 +74,46 @@ def test_new_connections_avoid_a_busy_shard(make_server):
     assert {shard_of(server, session) for session in idle[:8]} == {"shard-0", "shard-1"}
 
 
-@pytest.mark.parametrize(("thread", "workload"), [("pipeline", "write"), ("shard-0", "read")])
-def test_a_saturated_thread_is_named(make_server, thread, workload):
+@contextmanager
+def starved(server, thread):
     """The thread gets a small share of one CPU, so that a light load saturates it on any machine."""
-    server = make_server(SETTINGS, flags=["--shards", "1"]).start()
     cpu, task = max(os.sched_getaffinity(0)), int(server.threads("stat")[thread][0])
     os.sched_setaffinity(task, {cpu})
     os.setpriority(os.PRIO_PROCESS, task, 19)
     with running("taskset", "-c", cpu, "bash", "-c", "while ((SECONDS < 60)); do :; done"):
+        yield
+
+
+@pytest.mark.parametrize(("thread", "workload"), [("pipeline", "write"), ("shard-0", "read")])
+def test_a_saturated_thread_is_named(make_server, thread, workload):
+    server = make_server(SETTINGS, flags=["--shards", "1"]).start()
+    with starved(server, thread):
         limit = limit_of(server, workload, "-c", 4, "-o", 50)
         busiest = max(loads(server).values(), key=lambda load: load["busy_percent"] + load["waiting_percent"])
     assert limit.startswith(f"the server's thread {thread},"), limit
     assert busiest["name"] == thread, busiest
+
+
+def test_the_status_blames_slow_writes_on_a_starved_thread(make_server):
+    """Most of these writes wait before the pipeline admits them."""
+    server = make_server(SETTINGS, flags=["--shards", "1"]).start()
+    clients = [kazoo_client(server) for _ in range(50)]
+    turns = itertools.count()
+
+    def write():
+        clients[next(turns) % len(clients)].set("/", bytes(200_000))
+
+    def slowness():
+        report = json.loads(falconer("status", "--json", "--server", server.hosts, code=None).stdout)
+        return [finding["what"] for finding in report["findings"] if "are slow" in finding["what"]]
+
+    try:
+        with starved(server, "pipeline"), repeating(write, 0, len(clients)):
+            [finding] = wire.eventually(slowness, within_s=40, every_s=1)
+    finally:
+        for client in clients:
+            end(client)
+    assert re.search("because thread pipeline of .* waits for a CPU", finding), finding
 
 
 def test_a_saturated_disk_is_named(make_server):

@@ -222,6 +222,8 @@ pub struct ClientConn {
     pub(crate) memory_wait: MemoryWait,
     /// Since when the next write has found the pipeline full.
     pub(crate) blocked_since_us: Option<u64>,
+    /// Since when it has been held back for that, or for lack of credit. Its latency starts then.
+    pub(crate) held_back_us: Option<u64>,
     /// The memory of `ids` beyond what every connection may keep.
     pub(crate) identity_bytes: usize,
     /// When the last send completed.
@@ -283,6 +285,7 @@ impl ClientConn {
             keeper: None,
             memory_wait: MemoryWait::default(),
             blocked_since_us: None,
+            held_back_us: None,
             identity_bytes: 0,
             sent_ms: 0,
             long_send_round: None,
@@ -361,6 +364,7 @@ impl ClientConn {
         self.rated = false;
         self.next_price = 0;
         self.blocked_since_us = None;
+        self.held_back_us = None;
         self.memory_wait.end();
         self.figures.received += 1;
     }

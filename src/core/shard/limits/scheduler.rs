@@ -166,7 +166,11 @@ impl Scheduler {
             return true;
         }
         let has_room = self.pipeline_work < ORDERED_WORK_MAX || is_starved(conn, now_us);
-        has_room && self.credit.covers(cost, now_us)
+        let may_submit = has_room && self.credit.covers(cost, now_us);
+        if !may_submit {
+            conn.held_back_us.get_or_insert(now_us);
+        }
+        may_submit
     }
 
     /// Like `may_submit`, but also spends the credit.
@@ -350,5 +354,9 @@ mod tests {
         assert!(!scheduler.try_spend(&mut writer, 2 * SMALL_SHARE, 0));
         assert!(!scheduler.try_spend(&mut writer, 2 * SMALL_SHARE, STARVED_US - 1));
         assert!(scheduler.try_spend(&mut writer, 2 * SMALL_SHARE, STARVED_US));
+
+        assert_eq!(writer.held_back_us, Some(0));
+        writer.on_executed();
+        assert_eq!(writer.held_back_us, None);
     }
 }
