@@ -27,6 +27,10 @@ Service = Any
 THIS, OTHER, ZOOKEEPER, ETCD, LOG_ONLY = CONTENDERS = "Falconer", "Other build", "ZooKeeper", "etcd", "log-only"
 BUILDS = (THIS, OTHER)
 CPUS = tuple(sorted(os.sched_getaffinity(0)))
+# A measure of every round. It is a share of the time of all CPUs.
+STOLEN = "Time that the hypervisor took, %"
+# Replace rounds that the hypervisor has throttled.
+SPARE_ROUNDS = 2
 PF_KTHREAD = 0x200000
 CERTIFICATES = servers.REPO / "tests/tls"
 PEER_TLS_SETTINGS = f"""sslQuorum=true
@@ -70,10 +74,28 @@ def kernel_time_us() -> float:
     return total_ns / 1000
 
 
+def process_time_us(pid: int) -> float:
+    # The id that clock_getcpuclockid(3) returns, which also counts threads that have exited.
+    return time.clock_gettime_ns(~pid << 3 | 2) / 1000
+
+
 def run_time_us(service: Service) -> float:
     """Returns the CPU time that the service's processes have used."""
-    # The id that clock_getcpuclockid(3) returns, which also counts threads that have exited.
-    return sum(time.clock_gettime_ns(~pid << 3 | 2) for pid in service.pids) / 1000
+    return sum(map(process_time_us, service.pids))
+
+
+class StealMeter:
+    """Measures the time since its creation in which a CPU had work, but the hypervisor did not run it."""
+
+    def __init__(self) -> None:
+        self.began, self.stolen_before_s = time.monotonic(), self.stolen_s()
+
+    @staticmethod
+    def stolen_s() -> float:
+        return int(pathlib.Path("/proc/stat").read_text().split()[8]) / os.sysconf("SC_CLK_TCK")
+
+    def percent(self) -> float:
+        return 100 * (self.stolen_s() - self.stolen_before_s) / (time.monotonic() - self.began) / (os.cpu_count() or 1)
 
 
 def written_bytes(service: Service) -> int:
@@ -105,14 +127,14 @@ def other_cpus(cpus: Sequence[int]) -> Sequence[int]:
 
 
 class LogOnly(servers.Canned):
-    def __init__(self, directory: pathlib.Path, binary: pathlib.Path, role: Sequence[object] = ()) -> None:
-        super().__init__(directory, 100)
+    def __init__(self, directory: pathlib.Path, binary: pathlib.Path, role: Sequence[object] = (), size: int = 100) -> None:
+        super().__init__(directory, size)
         self.name = LOG_ONLY
         self.binary = binary
         self.role = role
 
     def command(self) -> list[str]:
-        return [str(word) for word in (self.binary, "--port", self.port, "--dir", self.directory, *self.role)]
+        return [str(word) for word in (self.binary, "--port", self.port, "--dir", self.directory, "--size", self.size, *self.role)]
 
 
 def log_only_ensemble(directory: pathlib.Path, binary: pathlib.Path, count: int) -> Service:
@@ -141,11 +163,15 @@ class Etcd(servers.Server):
                 f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}", f"--initial-cluster={cluster}",
                 f"--quota-backend-bytes={8 << 30}", "--logger=zap", "--log-level=error"]
 
-    def answers(self, path: str = "/") -> bool:
+    def get(self, path: str) -> str:
+        """Returns the body of an HTTP response, or nothing if the request fails."""
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with contextlib.suppress(OSError), direct.open(f"http://{self.address}/health", timeout=2) as response:
-            return b'"true"' in response.read()
-        return False
+        with contextlib.suppress(OSError), direct.open(f"http://{self.address}{path}", timeout=2) as response:
+            return str(response.read().decode())
+        return ""
+
+    def answers(self, path: str = "/") -> bool:
+        return '"true"' in self.get("/health")
 
 
 class Bench(contextlib.ExitStack):
@@ -161,12 +187,15 @@ class Bench(contextlib.ExitStack):
         path.write_text(text)
         return str(path)
 
-    def make(self, name: str, count: int = 1, arguments: Sequence[object] = (), tls: bool = False) -> Service:
-        """Returns a contender that has not started yet. `arguments` are for `falconer serve`. `tls` is for peer links."""
+    def make(self, name: str, count: int = 1, arguments: Sequence[object] = (), tls: bool = False, size: int = 100) -> Service:
+        """Returns a contender that has not started yet.
+
+        `arguments` are for `falconer serve`, `tls` is for peer links, and `size` is that of the values that log-only returns.
+        """
         directory = pathlib.Path(tempfile.mkdtemp(dir=self.directory)) / "server"
         program, more = self.options.programs[name], [str(word) for word in arguments]
         if name == LOG_ONLY:
-            return log_only_ensemble(directory, program, count) if count > 1 else LogOnly(directory, program)
+            return log_only_ensemble(directory, program, count) if count > 1 else LogOnly(directory, program, size=size)
         if name == ETCD:
             ports = [servers.free_port() for _ in range(count)]
             return servers.Ensemble(ETCD, count, lambda number, _: Etcd(directory / str(number), program, number, ports))
@@ -197,12 +226,16 @@ class Bench(contextlib.ExitStack):
         report: Report = servers.load(self.options.loadgen, service, *arguments)
         return report
 
+    def etcd_command(self, service: Service, load: Load, warmup: float, seconds: float) -> list[object]:
+        parameters = dataclasses.asdict(load) | {"server": service.address, "pids": ",".join(map(str, service.pids))}
+        words = [f"{name}={value}" for name, value in (parameters | {"warmup": warmup, "seconds": seconds}).items()]
+        return [self.options.etcd_load, load.workload, *words]
+
     def apply(self, service: Service, load: Load, extra_warmup: float = 0) -> Report:
         warmup, seconds = self.options.warmup + extra_warmup, self.options.seconds
         if service.name == ETCD:
-            parameters = dataclasses.asdict(load) | {"server": service.address, "pids": ",".join(map(str, service.pids))}
-            words = [f"{name}={value}" for name, value in (parameters | {"warmup": warmup, "seconds": seconds}).items()]
-            done = subprocess.run([self.options.etcd_load, load.workload, *words], stdout=subprocess.PIPE, check=True, timeout=900)
+            command = [str(word) for word in self.etcd_command(service, load, warmup, seconds)]
+            done = subprocess.run(command, stdout=subprocess.PIPE, check=True, timeout=900)
             report: Report = json.loads(done.stdout)
             return report
         # log-only stores no nodes.
@@ -231,11 +264,17 @@ class Bench(contextlib.ExitStack):
         return [name for name in names if name in self.options.programs]
 
     def in_turn(self, names: Sequence[str], measure: Callable[[str], Values], rounds: int | None = None) -> Rounds:
-        """Measures each contender once per round."""
+        """Measures each contender once per round, and in spare rounds while too many of its rounds were throttled."""
+        rounds = rounds or self.options.rounds
         results: Rounds = {}
-        for number in range(rounds or self.options.rounds):
+        for number in range(rounds + SPARE_ROUNDS):
             for name in self.present(names)[:: -1 if number % 2 else 1]:
-                if name in BUILDS or number < self.options.rival_rounds:
-                    for title, value in measure(name).items():
-                        results.setdefault(title, {}).setdefault(name, []).append(value)
+                wanted = rounds if name in BUILDS else min(rounds, self.options.rival_rounds)
+                stolen = results.get(STOLEN, {}).get(name, [])
+                if sum(percent <= self.options.steal_max for percent in stolen) >= wanted or number >= wanted + SPARE_ROUNDS:
+                    continue
+
+                meter = StealMeter()
+                for title, value in (measure(name) | {STOLEN: meter.percent()}).items():
+                    results.setdefault(title, {}).setdefault(name, []).append(value)
         return results

@@ -2,10 +2,7 @@
 
 import collections
 import dataclasses
-import json
 import re
-import subprocess
-import sys
 from collections.abc import Sequence
 
 import servers
@@ -109,27 +106,6 @@ def epoll(bench: Bench) -> Rounds:
     return bench.in_turn([THIS], measure)
 
 
-def profiles(bench: Bench) -> Rounds:
-    """Each profile on the load that it is for, as a multiple of the default."""
-    def against_default(name: str, profile: str, load: Load, cpus: Sequence[int]) -> tuple[Report, Report]:
-        return bench.run(name, load, ["--profile", profile], cpus=cpus), bench.run(name, load, cpus=cpus)
-
-    def measure(name: str) -> Values:
-        values = {}
-        changed, default = against_default(name, "throughput", BLOCKING, CPUS)
-        title = "`throughput`, 50 blocking clients"
-        values[f"{title}: CPU per request"] = cpu_us(changed) / cpu_us(default)
-        values[f"{title}: requests per second"] = changed["ops_per_s"] / default["ops_per_s"]
-        values[f"{title}: p99"] = changed["all"]["p99_us"] / default["all"]["p99_us"]
-        changed, default = against_default(name, "latency", Load("read", 1, 1, keys=100), ONE_CPU)
-        title = "`latency`, gets of one blocking client"
-        values[f"{title}: p50"] = changed["all"]["p50_us"] / default["all"]["p50_us"]
-        values[f"{title}: CPU per request"] = cpu_us(changed) / cpu_us(default)
-        return values
-
-    return bench.in_turn([THIS], measure)
-
-
 def latency(bench: Bench) -> Rounds:
     def measure(name: str) -> Values:
         times = bench.run(name, Load("write", 1, 1, keys=100), cpus=ONE_CPU)["all"]
@@ -150,7 +126,7 @@ def nodes(bench: Bench) -> Rounds:
             return {"Memory per node of 100 B, bytes": ((server.live_heap_bytes() or server.resident_bytes()) - empty_bytes) / count,
                     f"Restart after kill -9 with {count:,} nodes, s": seconds}
 
-    return bench.in_turn(ZOOKEEPER_LIKE, measure, rounds=1)
+    return bench.in_turn(ZOOKEEPER_LIKE, measure)
 
 
 def sessions(bench: Bench) -> Rounds:
@@ -160,20 +136,4 @@ def sessions(bench: Bench) -> Rounds:
             _, report = (bench.loadgen(server, "idle", "-c", count, "-w", 0, "-d", 0.5) for count in (100, bench.options.sessions))
         return {f"Memory per idle session, of {bench.options.sessions:,}, bytes": report["bytes_per_session"]}
 
-    return bench.in_turn(ZOOKEEPER_LIKE, measure, rounds=1)
-
-
-def failover(bench: Bench) -> Rounds:
-    options, file = bench.options, bench.directory / "failover.json"
-    rival = ["--class-path", options.programs[ZOOKEEPER]] if ZOOKEEPER in options.programs else ["--without", "zookeeper"]
-    command = [sys.executable, servers.REPO / "benches/failover", "--falconer", options.falconer, "--dir", bench.directory, "--json", file]
-    command += ["--kills", options.kills, "--zookeeper-kills", options.kills, *rival]
-    with subprocess.Popen([str(word) for word in command], stdout=sys.stderr) as child:
-        try:
-            if child.wait():
-                raise RuntimeError("benches/failover failed")
-        finally:
-            # Unlike SIGKILL, this lets it stop its servers.
-            child.terminate()
-    times = json.loads(file.read_text())
-    return {"Pause after kill -9 of the leader, ms": {name: times[name.lower()] for name in bench.present([THIS, ZOOKEEPER])}}
+    return bench.in_turn(ZOOKEEPER_LIKE, measure)

@@ -1,77 +1,150 @@
-"""Renders the results of `compare` as Markdown tables and SVG charts."""
+"""Fills the blocks between `<!-- compare: NAME -->` and `<!-- end -->` in a page with the saved results of `compare`.
 
+A figure needs three rounds that the hypervisor did not throttle. A block without such figures keeps its text, so each block names its
+own build, machine and command.
+"""
+
+import math
+import os
 import pathlib
 import re
 import statistics
-from collections.abc import Sequence
+from collections.abc import Callable
 
-from interleaved import CONTENDERS, ETCD, LOG_ONLY, OTHER, THIS, ZOOKEEPER, Rounds
+import ceiling_rows
+import charts
+import ensemble_rows
+import failover_rows
+import profile_rows
+from interleaved import OTHER, STOLEN, THIS, ZOOKEEPER, Report, Rounds
+from tables import contenders, markdown, rounded, show, show_rounds, table
 
-# The contenders that a page shows.
-COLOURS = {THIS: "#0072b2", ZOOKEEPER: "#e69f00", ETCD: "#8c8c8c"}
-CHART_TITLES = {"tail": "p99 latency on three servers, local disk",
-                "tail_slow": "p99 latency on three servers, 1 ms disk and 1 ms round trip"}
+ROUNDS_MIN = 3
+# The share of its core from which the generator counts as a limit.
+GENERATOR_BUSY = 0.85
+# The README's title for each measure. The chart has the rates.
+SUMMARY = {
+    f"{ceiling_rows.LOADS['get'][0]}: {ceiling_rows.RATE}": "Pipelined clients, one server: reads of 1 KiB per second",
+    f"{ceiling_rows.LOADS['set'][0]}: {ceiling_rows.RATE}": "Pipelined clients, one server: durable writes per second",
+    ensemble_rows.BLOCKING_RATE: "50 blocking clients, three servers: requests per second",
+    ensemble_rows.BLOCKING_CPU: "50 blocking clients, three servers: CPU time per request, µs",
+    failover_rows.PAUSE: "Pause in writes after `kill -9` of the leader, ms",
+}
 
 
-def show(value: float) -> str:
-    return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"
-
-
-def show_rounds(values: Sequence[float]) -> str:
-    if not values:
-        return ""
-    return show(statistics.median(values)) + (f" ({show(min(values))} to {show(max(values))})" if len(values) > 1 else "")
-
-
-def table(measures: Rounds, contenders: Sequence[str] = CONTENDERS) -> str:
-    """With another build, the last column has the ratios of the rounds."""
-    names = [name for name in contenders if any(name in rounds for rounds in measures.values())]
-    header = ["Measure", *names] + [f"{THIS} / other"] * (OTHER in names)
-    lines = [header, ["---"] + ["--:"] * (len(header) - 1)]
+def publishable(measures: Rounds, steal_max: float) -> Rounds:
+    kept: Rounds = {}
     for title, rounds in measures.items():
-        ratios = [ours / theirs for ours, theirs in zip(rounds.get(THIS, []), rounds.get(OTHER, []), strict=False) if theirs]
-        lines.append([title, *(show_rounds(rounds.get(name, [])) for name in names)] + [show_rounds(ratios)] * (OTHER in names))
-    return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
+        for name, values in rounds.items():
+            pairs = zip(values, measures[STOLEN][name], strict=False)
+            clean = [value for value, stolen in pairs if stolen <= steal_max and not math.isnan(value)]
+            if title != STOLEN and name != OTHER and len(clean) >= ROUNDS_MIN:
+                kept.setdefault(title, {})[name] = clean
+    return kept
 
 
-def draw(measures: Rounds, title: str, path: pathlib.Path) -> None:
-    """Draws p99 against the offered load, for reads and for writes."""
-    import matplotlib
-    from matplotlib.figure import Figure
+def ceilings(measures: Rounds) -> str:
+    names = contenders(measures)
+    titles = [title for title, _, _ in ceiling_rows.LOADS.values() if f"{title}: {ceiling_rows.RATE}" in measures]
 
-    matplotlib.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "falconer", "font.size": 9})
-    figure = Figure(figsize=(8.5, 3), layout="constrained")
-    figure.suptitle(title, fontweight="bold")
+    def values(title: str, measure: str, name: str) -> list[float]:
+        return measures[f"{title}: {measure}"].get(name, [])
 
-    for kind, axes in zip(("Reads", "Writes"), figure.subplots(1, 2, sharey=True), strict=True):
-        by_rate = {int(re.sub(r"\D", "", measure)): rounds for measure, rounds in measures.items() if measure.startswith(kind)}
-        for name in (THIS, ZOOKEEPER):
-            medians = {rate: statistics.median(rounds[name]) for rate, rounds in by_rate.items() if name in rounds}
-            axes.plot(list(medians), list(medians.values()), "o-", color=COLOURS[name], label=name)
-        axes.set(title=kind, xlabel="Offered requests per second", ylabel="p99, ms", yscale="log", xticks=list(by_rate))
-        axes.yaxis.set_major_formatter("{x:g}")
-        axes.grid(which="both", alpha=0.3)
-        axes.legend()
+    def rate(title: str, name: str) -> str:
+        is_limited = statistics.median(values(title, ceiling_rows.GENERATOR, name) or [0]) >= GENERATOR_BUSY
+        return show_rounds(values(title, ceiling_rows.RATE, name)) + " †" * is_limited
 
-    path.parent.mkdir(exist_ok=True)
-    figure.savefig(path, metadata={"Date": None, "Creator": None})
+    def cores(title: str, name: str) -> str:
+        allowed = values(title, ceiling_rows.CPUS_ALLOWED, name)
+        return f"{show_rounds(values(title, ceiling_rows.CORES, name))} of {allowed[0]:g}" if allowed else ""
+
+    rates, used = ([[title, *(cell(title, name) for name in names)] for title in titles] for cell in (rate, cores))
+    parts = [markdown(["Requests per second", *names], rates), markdown(["Cores used, of those allowed", *names], used)]
+    if "†" in parts[0]:
+        parts.insert(1, f"† The generator used at least {GENERATOR_BUSY:.0%} of its core, so the server may be able to do more.")
+    return "\n\n".join(parts)
 
 
-def fill(page: pathlib.Path, setup: str, tables: dict[str, Rounds]) -> None:
-    """Replaces what is between `<!-- compare: NAME -->` and `<!-- end -->`, so that no figure of an earlier build remains."""
-    def content(name: str) -> str:
-        chart = page.parent / "charts" / f"{name}.svg"
-        chart.unlink(missing_ok=True)
-        if name not in tables:
-            return setup if name == "setup" else "This run did not measure it."
-        text = table(tables[name], [*COLOURS, LOG_ONLY] if name == "limit" else list(COLOURS))
-        if name not in CHART_TITLES:
-            return text
-        draw(tables[name], CHART_TITLES[name], chart)
-        return f"![{CHART_TITLES[name]}](charts/{chart.name})\n\n{text}"
+def profiles(measures: Rounds) -> str:
+    def verdict(title: str, ratios: list[float]) -> str:
+        if rounded(min(ratios)) <= 1 <= rounded(max(ratios)):
+            return "No difference"
+        return "Wins" if (ratios[0] > 1) == title.endswith(profile_rows.RATE) else "Loses"
 
-    blocks = re.compile(r"^(<!-- compare: (\w+) -->).*?(<!-- end -->)", re.DOTALL | re.MULTILINE)
-    text, count = blocks.subn(lambda found: f"{found[1]}\n\n{content(found[2])}\n\n{found[3]}", page.read_text())
-    if not count:
-        raise SystemExit(f"{page} has no `<!-- compare: NAME -->` to fill in")
-    page.write_text(text)
+    lines = [[title, show_rounds(rounds[THIS]), verdict(title, rounds[THIS])] for title, rounds in measures.items()]
+    return markdown(["Profile, load and measure", "Multiple of the default", "Result"], lines)
+
+
+class Page:
+    """`rows` maps each row of `compare` to its block. Charts go to `chart_directory`."""
+
+    def __init__(self, path: pathlib.Path, saved: Report, rows: dict[str, str], chart_directory: pathlib.Path, steal_max: float) -> None:
+        self.path, self.saved, self.chart_directory = path, saved, chart_directory
+        results = {row: publishable(saved["rows"][row]["measures"], steal_max) for row in rows if row in saved["rows"]}
+        self.results = {row: measures for row, measures in results.items() if measures}
+        self.blocks = {row: rows[row] for row in self.results}
+
+    def merged(self, rows: list[str]) -> Rounds:
+        return {title: rounds for row in rows for title, rounds in self.results[row].items()}
+
+    def chart(self, name: str, description: str, draw: Callable[[Rounds, pathlib.Path], None], measures: Rounds) -> str:
+        path = self.chart_directory / f"{name}.svg"
+        draw(measures, path)
+        return f"![{description}]({os.path.relpath(path, self.path.parent)})"
+
+    def source(self, rows: list[str]) -> str:
+        """Returns the builds, the machine and the commands."""
+        setup = self.saved["setup"]
+        builds = ", ".join(f"{name} {setup[name]}" for name in contenders(self.merged(rows)) if name in setup)
+
+        by_flags: dict[str, list[str]] = {}
+        for row in rows:
+            by_flags.setdefault(self.saved["rows"][row]["timing"], []).append(row)
+        commands = [f"    benches/compare --rows {','.join(names)} {flags}".rstrip() for flags, names in by_flags.items()]
+        return "\n".join([f"*{builds}. {setup['Machine']}.*", "", *commands])
+
+    def summary(self) -> str | None:
+        known = self.merged(list(self.results))
+        measures = {title: known[key] for key, title in SUMMARY.items() if {THIS, ZOOKEEPER} <= known.get(key, {}).keys()}
+        rates = {title: rounds for title, rounds in measures.items() if title.endswith("per second")}
+        if not rates:
+            return None
+
+        setup = self.saved["setup"]
+        header = ["", *(f"{name} {setup[name].split()[0]}" for name in (THIS, ZOOKEEPER))]
+        lines = [[title, *(show(statistics.median(rounds[name])) for name in (THIS, ZOOKEEPER))] for title, rounds in measures.items()]
+        chart = self.chart("summary", "Requests per second of Falconer and ZooKeeper", charts.rates, rates)
+        return f"{chart}\n\n{markdown(header, lines)}"
+
+    def content(self, block: str) -> str | None:
+        if block == "summary":
+            return self.summary()
+        rows = [row for row, own in self.blocks.items() if own == block]
+        if not rows:
+            return None
+
+        measures = self.merged(rows)
+        if block == "ceilings":
+            parts = [ceilings(measures)]
+        elif block == "profiles":
+            parts = [profiles(measures)]
+        elif block == "tail":
+            parts = [self.chart(block, "p99 latency against the offered load", charts.tail, measures), table(measures)]
+        elif block == "failover":
+            parts = [self.chart(block, "A client's writes while the leader dies", charts.time_line, measures)]
+            parts.append(table({failover_rows.PAUSE: measures[failover_rows.PAUSE]}))
+        else:
+            parts = [table(measures)]
+        return "\n\n".join([*parts, self.source(rows)])
+
+    def fill(self) -> None:
+        def replace(found: re.Match[str]) -> str:
+            content = self.content(found[2])
+            print(f"{self.path.name}: {found[2]}: {'filled in' if content else 'no publishable results, so it keeps its text'}")
+            return f"{found[1]}\n\n{content}\n\n{found[3]}" if content else found[0]
+
+        blocks = re.compile(r"^(<!-- compare: (\w+) -->).*?(<!-- end -->)", re.DOTALL | re.MULTILINE)
+        text, count = blocks.subn(replace, self.path.read_text())
+        if not count:
+            raise SystemExit(f"{self.path} has no `<!-- compare: NAME -->` to fill in")
+        self.path.write_text(text)
