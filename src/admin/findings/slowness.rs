@@ -67,8 +67,14 @@ fn cause(
         suspects.extend(members.iter().filter(|(_, status)| is_voter(status.id)));
     }
 
+    // A thread that waits for a CPU notices late that a log write has ended, so its disk looks slow.
+    let has_cpu = |(_, status): &&Member<'_>| {
+        let saturated = status.symptoms.write_path.saturated_thread.as_ref();
+        saturated.is_none_or(|thread| !thread.lacks_cpu)
+    };
     let slow_disk = suspects
         .iter()
+        .filter(has_cpu)
         .map(|(seen, status)| (seen, status.symptoms.write_path.log_write_ms))
         .max_by_key(|(_, ms)| *ms)
         .filter(|(_, ms)| explains(*ms) || waits_in(WriteStage::Log));

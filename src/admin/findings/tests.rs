@@ -394,6 +394,12 @@ fn slow_writes_are_blamed_on_what_they_wait_for() {
 
     path(&mut servers, 1).log_write_ms = 300;
     assert!(whats(&servers, &listed).contains("the disk of server 2 (zk2:2181) takes 300 ms"));
+
+    path(&mut servers, 1).saturated_thread = Some(SaturatedThread {
+        name: "pipeline".into(),
+        lacks_cpu: true,
+    });
+    assert!(whats(&servers, &listed).ends_with("of server 2 (zk2:2181) waits for a CPU."));
 }
 
 #[test]
