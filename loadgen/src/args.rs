@@ -129,8 +129,8 @@ pub(crate) enum Command {
     /// Start or restart Falconer with candidate settings, and write the best as a profile.
     #[command(mut_args = local_load_arg)]
     Tune(TuneArgs),
-    /// Start or restart Falconer with several shard counts, and report throughput, CPU time per
-    /// stage and the limit.
+    /// Start or restart Falconer and raise the load until it saturates. Report the highest rates,
+    /// what limits them, and whether a profile or more shards help.
     #[command(mut_args = local_load_arg)]
     Scale(ScaleArgs),
     /// Create many nodes in a two-level tree and keep them.
@@ -281,18 +281,25 @@ pub(crate) struct TuneArgs {
     pub load: LoadArgs,
 }
 
-/// Measure how the server scales.
+/// Find the server's ceiling.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ScaleArgs {
     /// Workloads from `falconer-loadgen list`, TOML files or traces.
     #[arg(default_values = ["read", "write", "create"])]
     pub workloads: Vec<String>,
-    /// Comma-separated shard counts. Defaults to powers of two up to the server's CPUs.
+    /// Comma-separated shard counts to compare. Defaults to powers of two, as far as every thread
+    /// has a CPU.
     #[arg(long, value_name = "N", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=256))]
     pub shards: Vec<u32>,
-    /// Number of runs per shard count.
+    /// Number of runs at each ceiling and shard count. A profile's gain is confirmed in two more.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub rounds: u32,
+    /// Write an HTML report with charts.
+    #[arg(long, value_name = "FILE")]
+    pub html: Option<PathBuf>,
+    /// Print the report as one line of JSON.
+    #[arg(long)]
+    pub json: bool,
     #[command(flatten)]
     pub local: LocalArgs,
     #[command(flatten)]

@@ -135,6 +135,7 @@ fn options(job: &Job) -> Result<(TargetArgs, LoadArgs), Box<dyn Error>> {
         generators: Vec::new(),
         speed: job.speed,
         ops: job.ops,
+        outstanding: job.outstanding,
         seed: job.seed,
         ..load
     };

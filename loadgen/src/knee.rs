@@ -39,6 +39,7 @@ pub(crate) fn find_max_above(
     let mut curve: Vec<CurvePoint> = Vec::new();
     let mut best: Option<(f64, Report)> = None;
     let mut failed_at = None;
+    let mut curve_bottleneck = None;
     let mut rate = first_rate;
     for _ in 0..DOUBLINGS_MAX + HALVINGS {
         let (report, why) = match test_rate(rate, gates, &mut run) {
@@ -51,6 +52,7 @@ pub(crate) fn find_max_above(
         if why.is_empty() {
             best = Some((rate, report))
         } else {
+            curve_bottleneck = Some(report.failed_by(&why));
             failed_at = Some((rate, why))
         }
         let lowest = best.as_ref().map_or(0.0, |(rate, _)| *rate);
@@ -70,6 +72,7 @@ pub(crate) fn find_max_above(
         Some((_, report)) => Ok(Report {
             curve,
             curve_limits: gates.times(),
+            curve_bottleneck,
             ..report
         }),
         None => {
@@ -77,6 +80,15 @@ pub(crate) fn find_max_above(
             Err(PlanError::NoRate { rate, why })
         }
     }
+}
+
+/// Returns whether a rate passes the test that the search applies to it.
+pub(crate) fn sustains(
+    rate: f64,
+    gates: &Gates,
+    mut run: impl FnMut(f64) -> Result<Report, PlanError>,
+) -> Result<bool, PlanError> {
+    test_rate(rate, gates, &mut run).map(|(_, why)| why.is_empty())
 }
 
 /// Tests a rate: it passes if the first run does, or else if the next two do. Returns the last
@@ -188,6 +200,19 @@ mod tests {
                 .iter()
                 .any(|point| point.why.starts_with("p99<2ms: measured"))
         );
+    }
+
+    #[test]
+    fn the_limit_is_that_of_the_lowest_failed_rate() {
+        let found = find_max(FIRST_RATE, &"p99<2ms".parse().unwrap(), |rate| {
+            let mut report = server(rate);
+            if rate > 7900.0 {
+                report.generator.invalid.push("the generator lagged".into());
+            }
+            Ok(report)
+        });
+        let screen = crate::report::screen(&found.unwrap());
+        assert!(screen.contains("limited by   the conditions"), "{screen}");
     }
 
     #[test]

@@ -19,7 +19,7 @@ const KNOBS: [&str; 9] = [
     "threads.runtime=epoll",
     "tuning.poll_us=50,500",
     "tuning.napi_busy_poll_us=50",
-    "tuning.commit_window_us=100,1000",
+    "tuning.commit_window_us=0,100,1000",
     "tuning.wake_window_us=100,500",
     "data.snapshot_txns=1000000",
 ];

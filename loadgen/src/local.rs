@@ -10,7 +10,7 @@ use crate::knob::Settings;
 use crate::pace::Speed;
 use crate::plan::{PlanError, RunPlan};
 use crate::progress::ProgressDisplay;
-use crate::report::Report;
+use crate::report::{Report, RunEnvironment};
 use crate::restart::restart;
 use crate::run::{run_once, spec_of};
 use crate::server::Server;
@@ -47,6 +47,14 @@ pub(crate) fn profile_text(settings: &Settings) -> String {
     text
 }
 
+/// Returns what every started server needs: an admin port that is free, since its metrics show the
+/// bottleneck, and room for all connections from one address.
+fn bench_settings() -> Settings {
+    ["admin.port", "client.connections_per_address_max"]
+        .map(|key| (key.into(), 0.into()))
+        .into()
+}
+
 /// Starts servers and applies loads to them.
 pub(crate) struct LocalBench<'a> {
     binary: PathBuf,
@@ -55,6 +63,8 @@ pub(crate) struct LocalBench<'a> {
     generator_cpus: Vec<usize>,
     /// The number of CPUs that a server can keep busy.
     pub cpus: usize,
+    /// The CPUs of this machine, of which the generator sees only its own once a server runs.
+    machine_cpus: usize,
     /// Whether the restarted servers may have other settings than the default.
     is_changed: Cell<bool>,
     interrupted: &'a AtomicBool,
@@ -102,6 +112,7 @@ impl<'a> LocalBench<'a> {
             server_cpus,
             generator_cpus,
             cpus,
+            machine_cpus: machine.time,
             is_changed: Cell::new(false),
             interrupted,
         }
@@ -113,8 +124,7 @@ impl<'a> LocalBench<'a> {
     }
 
     /// Describes the machine of a run, and how it was divided.
-    pub(crate) fn describe(&self, report: &Report) -> String {
-        let header = &report.header;
+    pub(crate) fn describe(&self, header: &RunEnvironment) -> String {
         if self.options.restart.is_some() {
             return format!(
                 "Servers: {}, taken to have {} CPUs each.",
@@ -169,7 +179,9 @@ impl<'a> LocalBench<'a> {
             dir: dir.clone(),
             children: Vec::new(),
         };
-        fs::write(dir.join("profile.toml"), profile_text(settings)).map_err(unusable)?;
+        let mut profile = bench_settings();
+        profile.extend(settings.clone());
+        fs::write(dir.join("profile.toml"), profile_text(&profile)).map_err(unusable)?;
         if let Some(count) = self.options.ensemble {
             ensemble_config(count)
                 .and_then(|text| fs::write(dir.join("ensemble.toml"), text))
@@ -279,7 +291,7 @@ impl<'a> LocalBench<'a> {
 
     fn check_interrupt(&self) -> Result<(), PlanError> {
         if self.interrupted.load(Ordering::Relaxed) {
-            Err(PlanError::Refused("interrupted".into()))
+            Err(PlanError::Interrupted)
         } else {
             Ok(())
         }
@@ -305,10 +317,12 @@ impl<'a> LocalBench<'a> {
             self.interrupted,
         );
         self.check_interrupt()?;
-        match report? {
-            report if report.is_clean() => Ok(report),
-            report => Err(PlanError::Incorrect(report.examples.join("; "))),
+        let mut report = report?;
+        if !report.is_clean() {
+            return Err(PlanError::Incorrect(report.examples.join("; ")));
         }
+        report.header.cores = self.machine_cpus;
+        Ok(report)
     }
 }
 
@@ -396,7 +410,7 @@ fn served_address(output: &str) -> Option<Server> {
 
 /// A running server or ensemble.
 pub(crate) struct LocalServer {
-    target: TargetArgs,
+    pub target: TargetArgs,
     _processes: Option<ServerProcesses>,
 }
 

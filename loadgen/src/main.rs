@@ -24,6 +24,7 @@ mod clock;
 mod connection;
 mod control;
 mod coordinator;
+mod cpu_times;
 mod description;
 mod failure;
 mod gates;

@@ -3,6 +3,7 @@
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Write};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 static HAS_FAILED: AtomicBool = AtomicBool::new(false);
@@ -27,6 +28,18 @@ pub(crate) fn print_line(text: impl Display) {
 pub(crate) fn warn(text: impl Display) {
     // There is nowhere to report a failure.
     let _ = writeln!(io::stderr(), "falconer-loadgen: {text}");
+}
+
+/// Checks the file of `flag` before a long command measures what it could not write.
+pub(crate) fn check_file(flag: &str, path: &Path) -> Result<(), String> {
+    let is_missing = |dir: &Path| !dir.as_os_str().is_empty() && !dir.is_dir();
+    if path.is_dir() || path.parent().is_some_and(is_missing) {
+        return Err(format!(
+            "{flag} {}: expected a file in an existing directory",
+            path.display()
+        ));
+    }
+    Ok(())
 }
 
 /// Returns whether any standard output was lost.

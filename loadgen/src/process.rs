@@ -3,14 +3,15 @@
 //! CPU time is the sum of the threads' `schedstat`, accurate to a scheduler tick. That sum omits
 //! threads that have exited, so the coarser process-wide counter is used when it is clearly larger.
 
+use crate::cpu_times::{CpuTime, CpuTimes, TICK_NS};
 use crate::security::Security;
 use crate::server::Server;
 use crate::server_metrics::{self, ServerMetrics};
-use std::collections::BTreeMap;
+use falconer_host::cpu_list::parse_cpu_list;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::path::Path;
 
-/// Resolution of the process-wide counter. `USER_HZ` is 100 on all supported architectures.
-const TICK_NS: u64 = 10_000_000;
 /// Maximum rounding error between two readings of the user and system counters.
 const ROUNDING_NS: u64 = 4 * TICK_NS;
 
@@ -28,6 +29,8 @@ pub(crate) struct ProcessSample {
     /// Run time of each live thread, in nanoseconds.
     threads: BTreeMap<u32, u64>,
     names: BTreeMap<u32, String>,
+    /// The CPUs on which any of the threads may run.
+    cpus: BTreeSet<usize>,
     /// Run time of all threads, including exited ones, with tick resolution.
     process_cpu_ns: u64,
     pub rss_bytes: u64,
@@ -41,6 +44,7 @@ impl ProcessSample {
         let error = |reason: String| ProcessError { pid, reason };
         let mut threads = BTreeMap::new();
         let mut names = BTreeMap::new();
+        let mut cpus = BTreeSet::new();
         let tasks = fs::read_dir(format!("/proc/{pid}/task")).map_err(|e| error(e.to_string()))?;
         for task in tasks.flatten() {
             // A thread may exit after the directory is listed.
@@ -54,6 +58,7 @@ impl ProcessSample {
                 continue;
             };
             threads.insert(tid, run_ns);
+            cpus.extend(allowed_cpus(&task.path()).unwrap_or_default());
             names.insert(
                 tid,
                 fs::read_to_string(task.path().join("comm"))
@@ -74,6 +79,7 @@ impl ProcessSample {
         Ok(ProcessSample {
             threads,
             names,
+            cpus,
             process_cpu_ns,
             rss_bytes,
             disk_bytes: disk_bytes(pid).unwrap_or(0),
@@ -118,6 +124,14 @@ fn process_cpu_ns(pid: u32) -> Option<u64> {
     let user: u64 = fields.next()?.parse().ok()?;
     let system: u64 = fields.next()?.parse().ok()?;
     Some((user + system) * TICK_NS)
+}
+
+fn allowed_cpus(task: &Path) -> Option<Vec<usize>> {
+    let text = fs::read_to_string(task.join("status")).ok()?;
+    let list = text
+        .lines()
+        .find_map(|line| line.strip_prefix("Cpus_allowed_list:"))?;
+    parse_cpu_list(list.trim())
 }
 
 fn first_number(text: &str) -> Option<u64> {
@@ -166,6 +180,7 @@ pub(crate) struct ProcessMonitor {
 pub(crate) struct MonitorSample {
     servers: Vec<ProcessSample>,
     own: ProcessSample,
+    machine: CpuTimes,
     /// Metrics by endpoint address. Only [`ProcessMonitor::sample_with_metrics`] fills this in.
     pub metrics: BTreeMap<String, ServerMetrics>,
 }
@@ -180,6 +195,7 @@ impl ProcessMonitor {
         Ok(MonitorSample {
             servers,
             own: ProcessSample::of(std::process::id())?,
+            machine: CpuTimes::read(),
             metrics: BTreeMap::new(),
         })
     }
@@ -245,6 +261,22 @@ impl MonitorSample {
 
     pub(crate) fn own_cpu_ns_since(&self, earlier: &MonitorSample) -> u64 {
         self.own.cpu_ns_since(&earlier.own)
+    }
+
+    /// Returns the times since an earlier sample of the CPUs that the monitored processes may use.
+    pub(crate) fn cpu_times_since(&self, earlier: &MonitorSample) -> Vec<CpuTime> {
+        let processes = || self.servers.iter().chain([&self.own]);
+        self.machine
+            .since(&earlier.machine)
+            .filter(|(cpu, _)| processes().any(|process| process.cpus.contains(cpu)))
+            .map(|(_, time)| time)
+            .collect()
+    }
+
+    /// Returns the number of CPUs on which the servers may run, or `None` if that is unknown.
+    pub(crate) fn server_cpus(&self) -> Option<usize> {
+        let cpus = self.servers.iter().flat_map(|server| &server.cpus);
+        Some(cpus.collect::<BTreeSet<_>>().len()).filter(|count| *count > 0)
     }
 
     /// Returns the servers' total resident memory, or `None` if no server is monitored.

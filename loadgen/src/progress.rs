@@ -1,5 +1,5 @@
-//! Progress on standard error, shown only if that is a terminal: lines of results, and below them a
-//! bar for work of a known size.
+//! Progress on standard error: lines of results, and below them a bar for work of a known size. Only
+//! announcements and status lines appear without a terminal.
 
 use crate::coordinator::SecondStats;
 use crate::report::{si, us_text};
@@ -8,6 +8,11 @@ use std::time::{Duration, Instant};
 
 const BAR_WIDTH: usize = 30;
 const CLEAR_LINE: &str = "\r\x1b[K";
+
+fn bar(share: f64) -> String {
+    let done = "█".repeat((share * BAR_WIDTH as f64) as usize);
+    format!("{done:░<BAR_WIDTH$}")
+}
 
 struct ProgressBar {
     label: &'static str,
@@ -19,7 +24,6 @@ struct ProgressBar {
 impl ProgressBar {
     fn text(&self, elapsed: Duration) -> String {
         let share = (self.done as f64 / self.total.max(1) as f64).min(1.0);
-        let bar = "█".repeat((share * BAR_WIDTH as f64) as usize);
         let left = if self.done > 0 {
             format!(
                 ", {:.0} s left",
@@ -29,8 +33,9 @@ impl ProgressBar {
             String::new()
         };
         format!(
-            "{} {bar:░<BAR_WIDTH$} {} of {}{left}",
+            "{} {} {} of {}{left}",
             self.label,
+            bar(share),
             si(self.done as f64),
             si(self.total as f64)
         )
@@ -106,6 +111,20 @@ impl ProgressDisplay {
         } else {
             crate::output::warn(text)
         }
+    }
+
+    /// Shows how far a long command is. A terminal has only the latest status, with a bar for
+    /// `share`, until [`ProgressDisplay::clear`]. Elsewhere each status is a line.
+    pub(crate) fn status(&self, share: f64, brief: &str, detail: &str) {
+        if self.shown {
+            self.draw(&format!("{} {brief}", bar(share)));
+        } else {
+            crate::output::warn(format_args!("{brief}{detail}"));
+        }
+    }
+
+    pub(crate) fn clear(&self) {
+        self.draw("");
     }
 
     /// Prints the stats of a completed second.

@@ -75,6 +75,12 @@ pub(crate) fn find_metrics_page(server: &Server, security: &Security) -> Option<
     (theirs["instance_id"].as_str()? == status["instance_id"]).then_some(page)
 }
 
+/// Returns "io_uring" or "epoll", if the server tells.
+pub(crate) fn io_backend(server: &Server, security: &Security) -> Option<String> {
+    let status: Value = serde_json::from_str(&four_letters(server, security, "stts")?).ok()?;
+    status["io_backend"].as_str().map(String::from)
+}
+
 /// Parses one name and value per line, separated by spaces or a tab. Skips values that are not
 /// finite numbers.
 fn parse(text: &str) -> ServerMetrics {

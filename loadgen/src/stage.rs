@@ -10,11 +10,11 @@ pub(crate) enum Stage {
     Background,
 }
 
-pub(crate) const STAGES: [(Stage, &str); 4] = [
-    (Stage::Shards, "shards"),
-    (Stage::Pipeline, "pipeline"),
-    (Stage::Apply, "apply"),
-    (Stage::Background, "background"),
+pub(crate) const STAGES: [Stage; 4] = [
+    Stage::Shards,
+    Stage::Pipeline,
+    Stage::Apply,
+    Stage::Background,
 ];
 
 impl Stage {
@@ -32,10 +32,6 @@ impl Stage {
             None if thread == "apply" || thread == "tree" => Stage::Apply,
             None => Stage::Background,
         }
-    }
-
-    pub(crate) fn name(self) -> &'static str {
-        STAGES[self as usize].1
     }
 }
 

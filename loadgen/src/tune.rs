@@ -1,7 +1,8 @@
 //! `tune`: searches for the server settings that sustain the highest rate under a latency goal.
 //!
 //! The search tries the shipped profiles, then changes one setting at a time, and keeps each change
-//! that helps. It is biased towards lucky runs, so it only nominates a candidate. New rounds, which
+//! that helps. A candidate gets a full rating only if it sustains a rate just above the best so far.
+//! The search is biased towards lucky runs, so it only nominates a candidate. New rounds, which
 //! alternate between the candidate and the default, decide whether the gain exceeds the noise.
 
 use crate::args::TuneArgs;
@@ -9,15 +10,16 @@ use crate::arrivals::{RateStep, Schedule};
 use crate::knee;
 use crate::knob::{Knob, Settings, shipped_profiles};
 use crate::local::{LocalBench, bench_load, profile_text};
-use crate::output::{print, print_line};
+use crate::output::{check_file, print, print_line};
 use crate::pace::search_rate_min;
 use crate::plan::PlanError;
 use crate::progress::ProgressDisplay;
-use crate::report::si;
+use crate::report::{Limit, si};
 use crate::significance::Ratio;
 use falconer_host::table::markdown_table;
+use std::cell::OnceCell;
 use std::sync::atomic::AtomicBool;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The search keeps a change only if it raises the rate by this factor.
 const GAIN_MIN: f64 = 1.05;
@@ -26,7 +28,9 @@ const RUN_OPS_MIN: f64 = 20.0;
 /// The relative resolution of [`knee::find_max`].
 const RESOLUTION: f64 = 1.0 / 16.0;
 /// The usual number of runs in one rating.
-const RUNS_PER_RATING: u32 = 12;
+const RUNS_PER_RATING: u32 = 10;
+/// The usual number of runs that reject a candidate.
+const RUNS_PER_REJECTION: u32 = 2;
 /// `tune` gives up when more than half of at least this many runs are inconclusive, and have driven
 /// the rate far down.
 const INCONCLUSIVE_SAMPLE_MIN: u32 = 24;
@@ -71,76 +75,106 @@ fn changes(knobs: &[Knob], cpus: usize) -> Vec<Settings> {
     changes
 }
 
+/// The purpose of a rating.
+#[derive(Clone, Copy)]
+enum Rating {
+    /// A candidate of the search, which is of use only if it sustains this rate.
+    Above(f64),
+    /// A round of the confirmation, or 0 for the default's first rating.
+    Round(u32),
+}
+
 /// The result of a search and its confirmation.
+#[derive(Default)]
 struct Tuning {
     /// One table row per tested candidate: its settings, its rate and the decision.
     trials: Vec<Vec<String>>,
     candidate: Settings,
     /// The rates of the default and of the candidate in each round of the confirmation.
     rounds: Vec<(f64, f64)>,
+    is_interrupted: bool,
 }
 
 impl Tuning {
-    /// `measure` returns the highest rate that settings sustain in a round, or 0 if that is far
-    /// below the default's. `has_time` gets the number of ratings so far, and tells whether a
-    /// number of further ones fits the budget.
+    /// `measure` returns the highest rate that settings sustain, or 0 if that is too low to be of
+    /// use. `has_time` tells whether a number of further ratings fits the budget. After an
+    /// interrupt, the result has the ratings so far.
     fn run(
         changes: &[Settings],
         rounds: u32,
-        has_time: impl Fn(u32, u32) -> bool,
-        mut measure: impl FnMut(&Settings, u32) -> Result<f64, PlanError>,
+        has_time: impl Fn(u32) -> bool,
+        mut measure: impl FnMut(&Settings, Rating) -> Result<f64, PlanError>,
     ) -> Result<Tuning, PlanError> {
+        let mut tuning = Tuning::default();
+        // A candidate is of no use without its confirmation.
+        let outcome = tuning
+            .search(changes, || has_time(1 + 2 * rounds), &mut measure)
+            .and_then(|()| tuning.confirm(rounds, &mut measure));
+        match outcome {
+            Err(PlanError::Interrupted) => tuning.is_interrupted = true,
+            outcome => outcome?,
+        }
+        Ok(tuning)
+    }
+
+    fn search(
+        &mut self,
+        changes: &[Settings],
+        has_time: impl Fn() -> bool,
+        measure: &mut impl FnMut(&Settings, Rating) -> Result<f64, PlanError>,
+    ) -> Result<(), PlanError> {
         let default = Settings::new();
-        let mut candidate = Settings::new();
-        let mut ratings = 1;
-        let mut best = measure(&default, 0)?;
-        let mut trials = vec![vec![label(&default), si(best), String::new()]];
+        let mut best = measure(&default, Rating::Round(0))?;
+        self.trials
+            .push(vec![label(&default), si(best), String::new()]);
+
         for change in changes {
-            if is_included(change, &candidate) {
+            if is_included(change, &self.candidate) {
                 continue;
             }
-            let mut settings = candidate.clone();
+            let mut settings = self.candidate.clone();
             settings.extend(change.clone());
-            // A candidate is of no use without its confirmation.
-            if !has_time(ratings, 1 + 2 * rounds) {
-                trials.push(vec![label(&settings), "-".into(), OUT_OF_TIME.into()]);
+            let name = label(&settings);
+            if !has_time() {
+                self.trials.push(vec![name, "-".into(), OUT_OF_TIME.into()]);
                 continue;
             }
-            ratings += 1;
-            trials.push(match measure(&settings, 0) {
-                Ok(rate) if rate >= best * GAIN_MIN => {
-                    best = rate;
-                    candidate = settings;
-                    vec![label(&candidate), si(rate), "kept".into()]
-                }
-                Ok(0.0) => vec![label(&settings), "-".into(), "far below the default".into()],
-                Ok(rate) => vec![label(&settings), si(rate), String::new()],
-                Err(error @ PlanError::ServerStart(_)) => {
-                    vec![label(&settings), "-".into(), error.to_string()]
-                }
-                Err(error) => return Err(error),
+
+            let needed = best * GAIN_MIN;
+            self.trials
+                .push(match measure(&settings, Rating::Above(needed)) {
+                    Ok(rate) if rate >= needed => {
+                        best = rate;
+                        self.candidate = settings;
+                        vec![name, si(rate), "kept".into()]
+                    }
+                    Ok(0.0) => vec![name, format!("below {}", si(needed)), String::new()],
+                    Ok(rate) => vec![name, si(rate), String::new()],
+                    Err(error @ PlanError::ServerStart(_)) => {
+                        vec![name, "-".into(), error.to_string()]
+                    }
+                    Err(error) => return Err(error),
+                });
+        }
+        Ok(())
+    }
+
+    fn confirm(
+        &mut self,
+        rounds: u32,
+        measure: &mut impl FnMut(&Settings, Rating) -> Result<f64, PlanError>,
+    ) -> Result<(), PlanError> {
+        let default = Settings::new();
+        for round in (1..=rounds).filter(|_| !self.candidate.is_empty()) {
+            let mut rate = |settings| measure(settings, Rating::Round(round));
+            self.rounds.push(if round.is_multiple_of(2) {
+                (rate(&default)?, rate(&self.candidate)?)
+            } else {
+                let first = rate(&self.candidate)?;
+                (rate(&default)?, first)
             });
         }
-        let mut pairs = Vec::new();
-        for round in (1..=rounds).filter(|_| !candidate.is_empty()) {
-            let sides = if round.is_multiple_of(2) {
-                [&default, &candidate]
-            } else {
-                [&candidate, &default]
-            };
-            let first = measure(sides[0], round)?;
-            let second = measure(sides[1], round)?;
-            pairs.push(if round.is_multiple_of(2) {
-                (first, second)
-            } else {
-                (second, first)
-            });
-        }
-        Ok(Tuning {
-            trials,
-            candidate,
-            rounds: pairs,
-        })
+        Ok(())
     }
 
     fn ratio(&self) -> Option<Ratio> {
@@ -163,6 +197,14 @@ impl Tuning {
     }
 
     fn verdict(&self) -> String {
+        // Whoever stops when the rounds look good would turn noise into a gain.
+        if self.is_interrupted && !self.candidate.is_empty() {
+            let name = label(&self.candidate);
+            return format!("Interrupted. The best candidate so far, {name}, is not confirmed.");
+        }
+        if self.is_interrupted {
+            return "Interrupted. No candidate has beaten the default so far.".into();
+        }
         if self.trials[1..].iter().all(|trial| trial[2] == OUT_OF_TIME) {
             return "No candidate was tested: raise --budget, or lower --rounds or -d.".into();
         }
@@ -201,10 +243,14 @@ impl Tuning {
     }
 }
 
-fn generator_is_bottleneck(invalid_runs: u32, runs: u32) -> PlanError {
-    PlanError::Refused(format!(
-        "the generator was the bottleneck in {invalid_runs} of {runs} runs; raise -t or use an idle machine"
-    ))
+/// Says what spoiled `invalid_runs`, of which `starved_runs` lacked a core because of other work.
+fn inconclusive(invalid_runs: u32, starved_runs: u32, runs: u32) -> String {
+    let (cause, advice) = if starved_runs * 2 > invalid_runs {
+        (Limit::OtherWork.name(), "use an idle machine")
+    } else {
+        ("the generator", "raise -t or use an idle machine")
+    };
+    format!("{cause} was the bottleneck in {invalid_runs} of {runs} runs; {advice}")
 }
 
 /// Runs the command: prints the report and writes the profile.
@@ -217,17 +263,7 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
     )?;
     let load = &load;
     let workload = workloads.remove(0);
-    if options.output.is_dir()
-        || options
-            .output
-            .parent()
-            .is_some_and(|dir| !dir.as_os_str().is_empty() && !dir.is_dir())
-    {
-        return Err(PlanError::Refused(format!(
-            "--output {}: expected a file in an existing directory",
-            options.output.display()
-        )));
-    }
+    check_file("--output", &options.output).map_err(PlanError::Refused)?;
     let bench = LocalBench::new(&options.local, load.threads, interrupted);
     let mut live = ProgressDisplay::new(true);
     options
@@ -244,18 +280,25 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
             workload.0
         )));
     }
-    let searches = 1 + candidates + 2 * options.rounds;
-    let expected = (started.elapsed() * RUNS_PER_RATING * searches)
-        .min(options.budget.unwrap_or(std::time::Duration::MAX));
+    let run_time = started.elapsed();
+    let minutes = |runs: u32| {
+        let time = (run_time * runs).min(options.budget.unwrap_or(Duration::MAX));
+        time.as_secs().div_ceil(60)
+    };
+    let search_runs = 2 * RUNS_PER_RATING + candidates * RUNS_PER_REJECTION;
     live.announce(&format!(
-        "rating the default and up to {candidates} candidates, then confirming the best in {} rounds: about {} min",
-        options.rounds,
-        expected.as_secs().div_ceil(60)
+        "testing {candidates} candidates: about {} min, or {} min if one has to be confirmed; \
+         Ctrl-C prints the results so far",
+        minutes(search_runs),
+        minutes(search_runs + 2 * options.rounds * RUNS_PER_RATING)
     ));
-    let has_time = |done: u32, more: u32| {
+    // Most candidates are rejected early, so only the default shows how long a rating takes.
+    let rating_time = OnceCell::new();
+    let has_time = |more: u32| {
+        let rating_time = *rating_time.get_or_init(|| started.elapsed());
         options
             .budget
-            .is_none_or(|budget| started.elapsed() / done * (done + more) <= budget)
+            .is_none_or(|budget| started.elapsed() + rating_time * more <= budget)
     };
     let rate_min = match &workload.1.trace {
         Some(trace) => search_rate_min(
@@ -268,12 +311,13 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
     };
     let mut runs = 0;
     let mut invalid_runs = 0;
+    let mut starved_runs = 0;
     // The first rating, which is the default's. Later searches start near it, and give up far below
     // it.
     let mut reference: Option<f64> = None;
-    let mut measure = |settings: &Settings, round: u32| {
+    let mut measure = |settings: &Settings, rating: Rating| {
         let server = bench.start(settings)?;
-        let at_rate = |rate: f64| {
+        let mut at_rate = |rate: f64| {
             if rate < reference.map_or(rate_min, |reference| reference / 4.0) {
                 return Err(PlanError::NoRate {
                     rate,
@@ -286,16 +330,31 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
             };
             let report = bench.run(&server, &workload, load, Some(schedule))?;
             runs += 1;
-            invalid_runs += u32::from(knee::is_inconclusive(rate, &options.goal, &report));
+            if knee::is_inconclusive(rate, &options.goal, &report) {
+                invalid_runs += 1;
+                let limit = report.limited_by().map(|limit| limit.kind);
+                starved_runs += u32::from(limit == Some(Limit::OtherWork));
+            }
             // Near the closed loop's rate, inconclusive runs are normal.
             let is_hopeless = runs >= INCONCLUSIVE_SAMPLE_MIN
                 && invalid_runs * 2 > runs
                 && rate < saturated.ops_per_s / 4.0;
             if is_hopeless {
-                Err(generator_is_bottleneck(invalid_runs, runs))
+                Err(PlanError::Refused(inconclusive(
+                    invalid_runs,
+                    starved_runs,
+                    runs,
+                )))
             } else {
                 Ok(report)
             }
+        };
+        let round = match rating {
+            Rating::Above(needed) if !knee::sustains(needed, &options.goal, &mut at_rate)? => {
+                return Ok(0.0);
+            }
+            Rating::Above(_) => 0,
+            Rating::Round(round) => round,
         };
         // Each round tests different rates. Otherwise a negligible difference could cross the same
         // step every time.
@@ -307,7 +366,11 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
         ) {
             Err(PlanError::NoRate { .. }) if reference.is_some() => 0.0,
             Err(PlanError::NoRate { .. }) if invalid_runs * 2 > runs => {
-                return Err(generator_is_bottleneck(invalid_runs, runs));
+                return Err(PlanError::Refused(inconclusive(
+                    invalid_runs,
+                    starved_runs,
+                    runs,
+                )));
             }
             Err(PlanError::NoRate { .. }) => {
                 return Err(PlanError::Refused(format!(
@@ -321,10 +384,15 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
         reference.get_or_insert(rate);
         Ok(rate)
     };
-    let tuning = live.with_bar("searches", searches.into(), |live| {
-        Tuning::run(&changes, options.rounds, has_time, |settings, round| {
-            let rate = measure(settings, round).inspect(|rate| {
-                live.announce(&format!("{}: {} ops/s", label(settings), si(*rate)))
+    let ratings = 1 + candidates + 2 * options.rounds;
+    let tuning = live.with_bar("ratings", ratings.into(), |live| {
+        Tuning::run(&changes, options.rounds, has_time, |settings, rating| {
+            let rate = measure(settings, rating).inspect(|rate| {
+                let result = match rate {
+                    0.0 => "no gain".into(),
+                    rate => format!("{} ops/s", si(*rate)),
+                };
+                live.announce(&format!("{}: {result}", label(settings)))
             });
             live.advance(1);
             rate
@@ -336,19 +404,26 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
         workload.0, options.goal
     );
     let verdict = tuning.verdict();
-    let machine = bench.describe(&saturated);
+    let machine = bench.describe(&saturated.header);
+    let limit = saturated.limited_by().map_or(String::new(), |limit| {
+        let rate = si(saturated.ops_per_s);
+        format!("Without the goal, the default reached {rate} ops/s, limited by {limit}.\n")
+    });
     print(format_args!(
-        "{verdict}\n\n{goal}\n{machine}\n\n{}",
+        "{verdict}\n\n{goal}\n{limit}{machine}\n\n{}",
         tuning.tables()
     ));
     if let Some(trace) = &workload.1.trace {
         print_line(format_args!("\nThe trace has {}.", trace.header));
     }
     if invalid_runs > 0 {
-        print_line(format_args!(
-            "\nThe generator was the bottleneck in {invalid_runs} of {runs} runs, which can hide a \
-             gain. Raise -t or use an idle machine."
-        ));
+        let why = inconclusive(invalid_runs, starved_runs, runs);
+        print_line(format_args!("\nA gain may be hidden: {why}."));
+    }
+    // An unfinished search must not replace the profile of a finished one.
+    if tuning.is_interrupted {
+        print_line("\nNo profile was written.");
+        return Err(PlanError::Interrupted);
     }
     let settings = tuning.winner().map_or(String::new(), profile_text);
     let file = options.output.display();
@@ -389,7 +464,7 @@ mod tests {
                 && settings.contains_key("tuning.wake_window_us");
             Ok(if has_both { 1300.0 } else { 1000.0 })
         };
-        let tuning = Tuning::run(&changes(&[], 8), 5, |_, _| true, measure).unwrap();
+        let tuning = Tuning::run(&changes(&[], 8), 5, |_| true, measure).unwrap();
         assert_eq!(label(tuning.winner().unwrap()), "the throughput profile");
         assert_eq!(rated[..2], ["default", "the throughput profile"]);
     }
@@ -400,7 +475,7 @@ mod tests {
         let tuning = Tuning::run(
             &knobs(),
             5,
-            |_, _| true,
+            |_| true,
             |settings, _| {
                 if settings.contains_key("threads.runtime") {
                     return Err(PlanError::ServerStart("unavailable".into()));
@@ -430,7 +505,7 @@ mod tests {
             Tuning::run(
                 &knobs(),
                 5,
-                |_, _| true,
+                |_| true,
                 |_, _| Ok(1000.0 + 400.0 * rng.unit()),
             )
             .unwrap()
@@ -458,23 +533,53 @@ mod tests {
             (13, 13, "Best: threads.shards = 2."),
             (11, 1, "No candidate was tested"),
         ] {
-            let mut ratings = 0;
+            let ratings = std::cell::Cell::new(0);
             let measure = |settings: &Settings, _| {
-                ratings += 1;
+                ratings.set(ratings.get() + 1);
                 Ok(if settings.is_empty() { 1000.0 } else { 2000.0 })
             };
             let tuning = Tuning::run(
                 &knobs(),
                 5,
-                |done, more| done + more <= ratings_max,
+                |more| ratings.get() + more <= ratings_max,
                 measure,
             )
             .unwrap();
             assert!(
-                ratings == expected_ratings
+                ratings.get() == expected_ratings
                     && tuning.verdict().starts_with(verdict)
                     && tuning.tables().contains(OUT_OF_TIME)
             );
+        }
+    }
+
+    #[test]
+    fn the_search_tries_the_log_without_a_commit_window() {
+        let off = Settings::from([("tuning.commit_window_us".into(), 0.into())]);
+        assert!(changes(&[], 2).contains(&off));
+    }
+
+    #[test]
+    fn an_interrupt_keeps_the_ratings_and_confirms_nothing() {
+        for (ratings, verdict) in [
+            (0, "Interrupted. No candidate"),
+            (
+                2,
+                "Interrupted. The best candidate so far, threads.shards = 2,",
+            ),
+            (
+                14,
+                "Interrupted. The best candidate so far, threads.shards = 2,",
+            ),
+        ] {
+            let mut left = (0..ratings).map(Ok).chain([Err(PlanError::Interrupted)]);
+            let measure = |settings: &Settings, _| {
+                left.next().unwrap()?;
+                Ok(if settings.is_empty() { 1000.0 } else { 2000.0 })
+            };
+            let tuning = Tuning::run(&knobs(), 5, |_| true, measure).unwrap();
+            assert!(tuning.verdict().starts_with(verdict), "{ratings}");
+            assert_eq!(tuning.tables().contains("kept"), ratings > 0);
         }
     }
 
@@ -488,7 +593,7 @@ mod tests {
             }
         };
         assert!(matches!(
-            Tuning::run(&knobs(), 5, |_, _| true, measure),
+            Tuning::run(&knobs(), 5, |_| true, measure),
             Err(PlanError::Incorrect(_))
         ));
     }

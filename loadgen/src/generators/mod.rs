@@ -40,6 +40,7 @@ pub(crate) struct Job {
     pub rates: Option<Vec<(f64, Option<Duration>)>>,
     pub speed: Option<Speed>,
     pub ops: Option<u64>,
+    pub outstanding: Option<u32>,
     pub seed: u64,
 }
 
@@ -78,6 +79,7 @@ fn job(name: &str, plan: &RunPlan<'_>, index: usize) -> Job {
         }),
         speed: load.speed,
         ops: load.ops.map(|ops| ops.div_ceil(count as u64)),
+        outstanding: load.outstanding,
         seed: load.seed.wrapping_add(index as u64),
     }
 }

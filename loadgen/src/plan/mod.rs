@@ -62,6 +62,9 @@ pub(crate) enum PlanError {
     ServerStart(String),
     #[error("the server returned an incorrect result: {0}")]
     Incorrect(String),
+    /// A signal ended a command that performs many runs.
+    #[error("interrupted")]
+    Interrupted,
     #[error("{0}")]
     Refused(String),
 }

@@ -324,17 +324,17 @@ pub(crate) fn distribution(sides: &[SideReports]) -> Vec<(f64, Vec<f64>)> {
 /// Returns a warning if the generator was the bottleneck in any run.
 pub(crate) fn generator_warning(sides: &[SideReports]) -> Option<String> {
     let runs = sides.iter().map(|side| side.reports.len()).sum::<usize>();
-    let invalid = sides
+    let mut reasons: Vec<&str> = sides
         .iter()
         .flat_map(|side| &side.reports)
-        .filter(|report| !report.generator.invalid.is_empty())
-        .count();
-    (invalid > 0).then(|| {
-        format!(
-            "In {invalid} of {runs} runs the generator was the bottleneck: only the CPU time is \
-             reliable."
-        )
-    })
+        .filter_map(Report::invalid_because)
+        .collect();
+    reasons.sort_unstable();
+    let usual = reasons.get(reasons.len() / 2)?;
+    Some(format!(
+        "In {} of {runs} runs {usual}: only the CPU time is reliable.",
+        reasons.len()
+    ))
 }
 
 /// Formats the comparison as Markdown, starting with the result.

@@ -64,6 +64,9 @@ pub(crate) fn md(report: &Report) -> String {
         "{:.0} ops/s over {:.1} s, {} errors.\n",
         report.ops_per_s, report.seconds, report.errors
     );
+    if let Some(limit) = report.limited_by().filter(|_| report.is_clean()) {
+        let _ = writeln!(out, "Limited by {limit}.\n");
+    }
     if let Some(replay) = &report.replay {
         let _ = writeln!(out, "{replay}. {}\n", replay.fidelity());
     }

@@ -32,7 +32,7 @@ pub(crate) struct DiskProbe {
 }
 
 impl DiskProbe {
-    fn of(dir: &Path) -> Result<DiskProbe, String> {
+    pub(crate) fn of(dir: &Path) -> Result<DiskProbe, String> {
         let (direct, times) = durable_writes(dir, DISK_PROBE)
             .map_err(|error| format!("--disk {}: {error}", dir.display()))?;
         let us = |quantile| times.value_at_quantile(quantile) as f64 / 1000.0;

@@ -3,7 +3,7 @@
 
 use super::chart::{Axis, Chart, ChartSeries, Scale, bars, escape};
 use super::compare::{self, SideReports};
-use super::{CurvePoint, Report, curve_rows, si, us_text};
+use super::{Bottleneck, CurvePoint, Limit, Report, curve_rows, si, us_text};
 use crate::coordinator::SecondStats;
 use std::fmt::Write;
 
@@ -25,7 +25,7 @@ fn second_mark(second: f64) -> String {
 }
 
 const SHARE: Axis = (Scale::Nines, us_mark);
-const LATENCY: Axis = (Scale::Log, us_mark);
+pub(crate) const LATENCY: Axis = (Scale::Log, us_mark);
 const COUNT: Axis = (Scale::Linear, si);
 const SECONDS: Axis = (Scale::Linear, second_mark);
 
@@ -146,10 +146,12 @@ fn summary(body: &mut String, report: &Report) {
     if let Some(replay) = &report.replay {
         let _ = write!(body, "<p>{replay}.</p>");
     }
-    if let Some(limit) = report.limited_by().filter(|_| {
-        report.is_clean() && report.curve.is_empty() && report.generator.invalid.is_empty()
-    }) {
-        let _ = write!(body, "<p>Limited by {}.</p>", escape(&limit));
+    // An invalid run has its own notice below.
+    let is_shown = |limit: &Bottleneck| {
+        report.is_clean() && (limit.kind != Limit::Generator || report.generator.invalid.is_empty())
+    };
+    if let Some(limit) = report.limited_by().filter(is_shown) {
+        let _ = write!(body, "<p>Limited by {}.</p>", escape(&limit.to_string()));
     }
     if let Some(replay) = &report.replay {
         let _ = write!(
@@ -448,7 +450,7 @@ pub(crate) fn compare_html(sides: &[SideReports]) -> String {
     section(
         &mut body,
         "Operations per second by round",
-        &chart(lines, (Scale::Linear, round_mark), COUNT),
+        &chart(lines, (Scale::Linear, whole_mark), COUNT),
     );
     if let Some(report) = medians.first() {
         environment(&mut body, report);
@@ -465,9 +467,9 @@ fn title_of(sides: &[SideReports]) -> String {
     format!("{scenario}: {}", names.join(" and "))
 }
 
-fn round_mark(round: f64) -> String {
-    if round.fract() == 0.0 {
-        format!("{round}")
+pub(crate) fn whole_mark(value: f64) -> String {
+    if value.fract() == 0.0 {
+        format!("{value}")
     } else {
         String::new()
     }
@@ -482,7 +484,7 @@ fn below_all(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
 }
 
 /// Renders a table whose first row is the header.
-fn table(rows: &[Vec<String>]) -> String {
+pub(crate) fn table(rows: &[Vec<String>]) -> String {
     let cells = |row: &[String], tag: &str| {
         row.iter()
             .map(|cell| format!("<{tag}>{}", escape(cell)))
@@ -495,7 +497,7 @@ fn table(rows: &[Vec<String>]) -> String {
     format!("<table>{}</table>", rows.collect::<String>())
 }
 
-fn page(title: &str, body: &str) -> String {
+pub(crate) fn page(title: &str, body: &str) -> String {
     let title = escape(title);
     format!(
         "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><meta name=\"viewport\" \
@@ -505,7 +507,7 @@ fn page(title: &str, body: &str) -> String {
 }
 
 /// Writes a section, unless its content is empty.
-fn section(body: &mut String, heading: &str, content: &str) {
+pub(crate) fn section(body: &mut String, heading: &str, content: &str) {
     if !content.is_empty() {
         let _ = write!(body, "<section><h2>{heading}</h2>{content}</section>");
     }

@@ -4,19 +4,20 @@
 //! bottleneck.
 
 mod bottleneck;
-mod chart;
+pub(crate) mod chart;
 pub(crate) mod compare;
 mod files;
 mod header;
-mod html;
+mod host_load;
+pub(crate) mod html;
 mod merge;
 mod replay;
 mod server_load;
 mod text;
 
-pub(crate) use bottleneck::SATURATED_PERCENT;
+pub(crate) use bottleneck::{Bottleneck, Limit};
 pub(crate) use files::{csv, curve_rows, hgrm, md};
-pub(crate) use header::RunEnvironment;
+pub(crate) use header::{DiskProbe, RunEnvironment};
 pub(crate) use html::{compare_html, html};
 pub(crate) use merge::{JointRun, combine, merge};
 pub(crate) use replay::ReplaySummary;
@@ -27,6 +28,7 @@ use crate::coordinator::{RunMeasurements, SecondStats};
 use crate::process::MonitorSample;
 use crate::server_metrics::ServerMetrics;
 use crate::stats::{Latencies, Op, OpLatencies, Tally, distinct_examples};
+use host_load::HostLoad;
 use serde::{Deserialize, Serialize};
 use server_load::{LogUtilization, ThreadUtilization};
 use std::collections::BTreeMap;
@@ -199,6 +201,8 @@ pub(crate) struct Report {
     pub longest_stall_at_s: f64,
     pub actions: Vec<ActionResult>,
     pub generator: GeneratorStats,
+    /// The load of the generator's machine. Absent if there were several generators.
+    pub host: Option<HostLoad>,
     pub spread: Option<RunSpread>,
     pub client_cpu_us_per_op: Option<f64>,
     pub server_cpu_us_per_op: Option<f64>,
@@ -229,6 +233,9 @@ pub(crate) struct Report {
     /// For `--find-max`: latency by offered rate, and the latency limits as label and microseconds.
     pub curve: Vec<CurvePoint>,
     pub curve_limits: Vec<(String, f64)>,
+    /// For `--find-max`: what limited the lowest rate that failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub curve_bottleneck: Option<Bottleneck>,
     /// Present if the run had an agreed start.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub joint: Option<JointRun>,
@@ -335,6 +342,7 @@ impl Report {
             longest_stall_at_s: measured.stall.0,
             actions: measured.actions.clone(),
             client_cpu_us_per_op: per_op(measured.after.own_cpu_ns_since(&measured.start)),
+            host: HostLoad::of(&measured.start, &measured.after, seconds),
             rows: measured.rows.clone(),
             ..Report::default()
         };

@@ -51,8 +51,8 @@ pub(crate) fn one_line(report: &Report) -> String {
     if let Some(replay) = &report.replay {
         let _ = write!(line, ", {replay}");
     }
-    if !report.generator.invalid.is_empty() {
-        line += ", INVALID: the generator was the bottleneck";
+    if let Some(why) = report.invalid_because() {
+        let _ = write!(line, ", INVALID: {why}");
     }
     line
 }
@@ -74,8 +74,7 @@ pub(crate) fn screen(report: &Report) -> String {
             report.ops_per_s, report.ops, report.seconds
         );
     }
-    let has_limit = report.is_clean() && report.curve.is_empty();
-    if let Some(limit) = report.limited_by().filter(|_| has_limit) {
+    if let Some(limit) = report.limited_by().filter(|_| report.is_clean()) {
         let _ = writeln!(f, "  limited by   {limit}");
     }
     latency_lines(f, report);

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import time
@@ -10,7 +11,7 @@ import tomllib
 import pytest
 import servers
 import wire
-from loadgen_runs import LOADGEN, SHORT, loadgen, report
+from loadgen_runs import LOADGEN, SHORT, loadgen, report, shard_rows
 
 pytestmark = pytest.mark.falconer_only("the load generator starts Falconer or uses its extensions")
 
@@ -31,14 +32,52 @@ def test_every_consumer_receives_every_change(server, tmp_path, mode):
     assert (run["disconnects"] > 0, run["catch_up_s"] is not None) == ("herd" in mode, "catch-up" in mode)
 
 
-def test_scale_separates_measurements_from_projections(tmp_path):
-    text = loadgen("scale", "write", "--shards", "1,2", "--rounds", 1, "--falconer", servers.BINARY, "--dir", tmp_path, *SHORT)
-    measured, _, projected = text.partition("Projection, not measured")
-    rows = [[cell.strip(" *") for cell in line.split("|")[1:]] for line in measured.splitlines() if line.startswith("| ")]
-    assert [row[0] for row in rows] == ["shards", "1", "2"]
-    assert all(float(cost) > 0 for row in rows[1:] for cost in row[3:5]), "the shards and the pipeline have CPU time"
-    assert "| 64 " in projected or os.cpu_count() > 66
-    assert not list(tmp_path.iterdir())
+@pytest.mark.time_limit(180)
+def test_scale_opens_with_the_answer_and_projects_nothing_from_one_round(tmp_path):
+    (tmp_path / "data").mkdir()
+    local = ["--falconer", servers.BINARY, "--dir", tmp_path / "data", "--html", tmp_path / "scale.html"]
+    text = loadgen("scale", "write", "--shards", "1,2", "--rounds", 1, *local, *SHORT)
+    answer = text.split("\n## ")[0]
+    assert re.match(r"# [\d,]+ (durable )?writes per second\n", answer) and len(answer.splitlines()) < 16
+    assert re.search(r"Falconer \d\S+ with (io_uring|epoll)\. Disk: \S+ on .* per fsync", answer) and "Next, for write" in answer
+    rows = shard_rows(text)
+    assert [row[0] for row in rows] == ["1", "2"]
+    assert all(float(cost) > 0 for row in rows for cost in row[3:5]), "the shards and the sequencer have CPU time"
+    assert "No projection" in text and re.search(r"run (\d+) of at most \1, 0:00 left: write", text)
+    assert "<polyline" in (tmp_path / "scale.html").read_text()
+    assert not list((tmp_path / "data").iterdir())
+
+
+def interrupted(*arguments, after):
+    """Sends Ctrl-C once the progress has a line with `after`, and returns the report."""
+    command = list(map(str, (LOADGEN, *arguments, "--falconer", servers.BINARY)))
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+        assert any(after in line for line in process.stderr)
+        process.send_signal(signal.SIGINT)
+        text, rest = process.communicate(timeout=60)
+    assert process.returncode == 2 and "interrupted" in rest
+    return text
+
+
+def is_any_server_in(directory):
+    return str(directory) in subprocess.run(["ps", "-eww", "-o", "args"], capture_output=True, text=True, check=True).stdout
+
+
+def test_scale_raises_the_load_and_reports_after_an_interrupt(tmp_path):
+    load = ["-c", 4, "-k", 100, "-w", 0, "-d", "300ms", "-t", 1]
+    found = json.loads(interrupted("scale", "read", "write", *load, "--dir", tmp_path, "--json", after="read 4 x 8:"))
+    read = found["workloads"][0]
+    assert found["interrupted"] and [step["load"]["outstanding"] for step in read["steps"][:2]] == [1, 8]
+    assert read["ceiling"]["ops_per_s"] > 0 and read["ceiling"]["limited_by"]["cause"] and found["machine"]["disk"]["fsync_us"] > 0
+    assert not list(tmp_path.iterdir()) and not is_any_server_in(tmp_path)
+
+
+def test_tune_reports_after_an_interrupt_and_keeps_an_earlier_profile(tmp_path):
+    profile = tmp_path / "tuned.toml"
+    profile.write_text("# earlier")
+    text = interrupted("tune", "read", "--goal", "p99<1s", *SHORT, "--dir", tmp_path, "--output", profile, after="candidates")
+    assert text.startswith("Interrupted.") and "limited by" in text
+    assert list(tmp_path.iterdir()) == [profile] and profile.read_text() == "# earlier" and not is_any_server_in(tmp_path)
 
 
 def test_tune_rejects_bad_input_and_leaves_nothing(tmp_path):

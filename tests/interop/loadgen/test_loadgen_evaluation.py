@@ -14,7 +14,7 @@ import pytest
 import recordings
 import servers
 import wire
-from loadgen_runs import SHORT, loadgen
+from loadgen_runs import SHORT, loadgen, shard_rows
 from namespaces import isolated
 from recordings import LOADGEN, TRACES, recording
 
@@ -120,16 +120,12 @@ def test_an_interrupt_stops_the_generators_and_keeps_the_report(server, tmp_path
     assert "interrupted" in run["ended_early"] and run["ops"] > 0
 
 
-def measured_rows(text):
-    measured = text.partition("Projection, not measured")[0]
-    return [[cell.strip(" *") for cell in line.split("|")[1:]] for line in measured.splitlines() if line.startswith("| ")][1:]
-
-
+@pytest.mark.time_limit(180)
 def test_scale_starts_an_ensemble(tmp_path):
     local = ["--ensemble", 3, "--falconer", servers.BINARY, "--dir", tmp_path]
     text = loadgen("scale", "write", "--shards", "1,2", "--rounds", 1, *local, *SHORT)
-    assert [row[0] for row in measured_rows(text)] == ["1", "2"] and "ensemble of 3" in text
-    assert all(float(cost) > 0 for row in measured_rows(text) for cost in row[3:5])
+    assert [row[0] for row in shard_rows(text)] == ["1", "2"] and "ensemble of 3" in text
+    assert all(float(cost) > 0 for row in shard_rows(text) for cost in row[3:5])
     assert not list(tmp_path.iterdir())
 
 
@@ -163,11 +159,12 @@ def restarting(ensemble, tmp_path):
             served.result()
 
 
+@pytest.mark.time_limit(300)
 def test_scale_and_tune_restart_an_ensemble_and_leave_it_with_the_defaults(ensemble, tmp_path):
     with restarting(ensemble, tmp_path) as (options, profiles):
         text = loadgen("scale", "write", "--shards", "1,3", "--rounds", 1, *SHORT, *options, *LOCAL_GENERATORS)
-        assert [row[0] for row in measured_rows(text)] == ["1", "3"]
-        assert ["shards = 1" in profiles[0], "shards = 3" in profiles[1], profiles[2:]] == [True, True, [""]]
+        assert [row[0] for row in shard_rows(text)] == ["1", "3"]
+        assert [profiles[0], "shards = 1" in profiles[-3], "shards = 3" in profiles[-2], profiles[-1]] == ["", True, True, ""]
         profiles.clear()
         text = loadgen("tune", "read", "--goal", "p99<1s", "--try", "tuning.poll_us=50", "--rounds", 2, *SHORT[:-4], "-d", "300ms",
                        "--arrivals", "constant", "--output", tmp_path / "tuned.toml", *options)

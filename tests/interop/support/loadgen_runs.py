@@ -18,3 +18,9 @@ def loadgen(*arguments, status=0):
 
 def report(server, *arguments):
     return json.loads(loadgen(*arguments, "--server", f"127.0.0.1:{server.port}", "--json"))
+
+
+def shard_rows(text):
+    """Returns the measured rows of the shard counts in a report of `scale`, without their workload."""
+    measured = text.partition("## More cores")[2].partition("rojection")[0]
+    return [[cell.strip(" *") for cell in line.split("|")[2:]] for line in measured.splitlines() if line.startswith("| ")][1:]
