@@ -477,11 +477,12 @@ pub mod pipeline {
         };
     }
     pub mod reads {
-        pub use falconer_core::shard::reads::{AfterRead, ChildListCache, ReadContext, WatchLimit};
+        pub use falconer_core::shard::reads::{
+            AfterRead, ReadCache as ChildListCache, ReadContext, WatchLimit,
+        };
         #[doc(hidden)]
         pub use falconer_core::shard::reads::{
-            AfterRead as After, ChildListCache as Listed, ReadContext as Reads,
-            WatchLimit as TooMany,
+            AfterRead as After, ReadCache as Listed, ReadContext as Reads, WatchLimit as TooMany,
         };
     }
     pub mod replica {

@@ -258,8 +258,8 @@ impl CoreHandle {
     }
 
     /// Records a loop iteration.
-    pub(crate) fn on_iteration(&self, now: ClockReading) {
-        self.last_iteration_ms.0.store(now.ms, Ordering::Relaxed);
+    pub(crate) fn on_iteration(&self, now_ms: u64) {
+        self.last_iteration_ms.0.store(now_ms, Ordering::Relaxed);
     }
 
     /// Wakes the core, if it is asleep, using the caller's ring. Call this after publishing
@@ -289,12 +289,30 @@ impl CoreHandle {
 
     /// Takes all queued messages, in order.
     pub(crate) fn take_messages(&self) -> Vec<CoreMessage> {
-        if !self.has_messages() {
-            return Vec::new();
-        }
         // A message that arrives after this sets the flag again.
         self.has_messages.swap(false, Ordering::AcqRel);
         std::mem::take(&mut *self.mailbox.lock().expect("lock poisoned"))
+    }
+}
+
+/// A reading of the monotonic clock alone. Only writes and reports need the wall clock too.
+#[derive(Clone, Copy)]
+pub(crate) struct Uptime {
+    pub ms: u64,
+    pub us: u64,
+}
+
+impl Uptime {
+    pub(crate) fn with_wall_clock(self) -> ClockReading {
+        // A wall clock before 1970 is not set, so 0 will do.
+        let wall = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
+        ClockReading {
+            ms: self.ms,
+            us: self.us,
+            wall_ms: wall.as_millis() as i64,
+        }
     }
 }
 
@@ -382,16 +400,13 @@ impl ServerShared {
     }
 
     pub(crate) fn now(&self) -> ClockReading {
-        // A wall clock before 1970 is not set, so 0 will do.
-        let wall = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default();
+        self.uptime().with_wall_clock()
+    }
+
+    #[inline]
+    pub(crate) fn uptime(&self) -> Uptime {
         let us = self.started.elapsed().as_micros() as u64;
-        ClockReading {
-            ms: us / 1000,
-            us,
-            wall_ms: wall.as_millis() as i64,
-        }
+        Uptime { ms: us / 1000, us }
     }
 
     /// Returns the core that runs the pipeline.

@@ -285,7 +285,9 @@ impl SoloServer {
     /// Orders the shards' submitted requests, and starts a log write if none is in flight.
     pub fn prepare(&mut self) {
         for (index, shard) in self.shards.iter_mut().enumerate() {
-            self.submitted.add(index, shard.submits());
+            while shard.has_submits() {
+                self.submitted.add(index, shard.submits());
+            }
         }
         if let Some(learners) = &mut self.learners {
             self.submitted

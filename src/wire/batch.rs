@@ -17,7 +17,8 @@ use crate::archived::{self, ArchiveScratch};
 use crate::limits::{BATCH_BYTES_POOLED, BATCH_TXNS_MAX, BLOCK_BYTES, TXN_BYTES_MAX};
 use crate::txn::{ArchivedOp, ArchivedTxn, Change, Op, Txn};
 use crate::zxid::Zxid;
-use xxhash_rust::xxh3::{Xxh3, xxh3_128};
+use std::ops::Range;
+use xxhash_rust::xxh3::xxh3_128;
 
 /// Size of the local header, which precedes the batch header and is specific to one server's disk.
 pub const LOCAL_HEADER_BYTES: usize = 64;
@@ -25,6 +26,8 @@ pub const LOCAL_HEADER_BYTES: usize = 64;
 pub const HEADER_BYTES: usize = 128;
 /// Offset of the first transaction.
 pub const BODY_START: usize = LOCAL_HEADER_BYTES + HEADER_BYTES;
+/// The place of [`BatchHeader::chain`] in the buffer.
+const CHAIN_FIELD: Range<usize> = LOCAL_HEADER_BYTES + 80..LOCAL_HEADER_BYTES + 96;
 /// "FBAT", little endian.
 pub const MAGIC: u32 = u32::from_le_bytes(*b"FBAT");
 /// The only batch format that this code reads and writes.
@@ -146,13 +149,12 @@ impl BatchHeader {
 
 /// Computes the chain hash: xxh3-128 of the replicated bytes, which include the previous hash, with
 /// the chain field taken as zero.
-fn chain_hash(buf: &[u8], bytes: usize) -> u128 {
-    let all = &buf[LOCAL_HEADER_BYTES..LOCAL_HEADER_BYTES + bytes];
-    let mut hash = Xxh3::new();
-    hash.update(&all[..80]);
-    hash.update(&[0; 16]);
-    hash.update(&all[96..]);
-    hash.digest128()
+fn chain_hash(buf: &mut [u8], bytes: usize) -> u128 {
+    let stored: [u8; 16] = get(buf, CHAIN_FIELD.start);
+    buf[CHAIN_FIELD].fill(0);
+    let hash = xxh3_128(&buf[LOCAL_HEADER_BYTES..LOCAL_HEADER_BYTES + bytes]);
+    buf[CHAIN_FIELD].copy_from_slice(&stored);
+    hash
 }
 
 /// An open batch, to which the pipeline appends transactions.
@@ -321,10 +323,8 @@ impl BatchBuilder {
             chain: 0,
         };
         header.encode(&mut buf[LOCAL_HEADER_BYTES..]);
-        // The chain field is still zero, so this equals `chain_hash`.
-        header.chain = xxh3_128(&buf[LOCAL_HEADER_BYTES..at]);
-        buf[LOCAL_HEADER_BYTES + 80..LOCAL_HEADER_BYTES + 96]
-            .copy_from_slice(&header.chain.to_le_bytes());
+        header.chain = chain_hash(&mut buf, header.bytes as usize);
+        buf[CHAIN_FIELD].copy_from_slice(&header.chain.to_le_bytes());
         self.end = BODY_START;
         Batch { buf, header }
     }
@@ -354,12 +354,12 @@ impl std::fmt::Debug for Batch {
 impl Batch {
     /// Validates a batch from disk or from a peer: the header, the chain hash, the offset table and
     /// every transaction. `buf` starts with the 64-byte local header.
-    pub fn check(buf: AlignedBuf) -> Result<Batch, BatchError> {
+    pub fn check(mut buf: AlignedBuf) -> Result<Batch, BatchError> {
         let header = BatchHeader::decode(buf.get(LOCAL_HEADER_BYTES..).unwrap_or(&[]))?;
         if LOCAL_HEADER_BYTES + header.bytes as usize > buf.len() {
             return Err(BatchError::Shape);
         }
-        if chain_hash(&buf, header.bytes as usize) != header.chain {
+        if chain_hash(&mut buf, header.bytes as usize) != header.chain {
             return Err(BatchError::Chain);
         }
         let batch = Batch { buf, header };

@@ -153,6 +153,10 @@ pub const SESSIONS_MAX: usize = 1_000_000;
 /// Maximum number of sessions created from one address: half the total, so that one address cannot
 /// exhaust them.
 pub const SESSIONS_PER_ADDRESS_MAX: usize = SESSIONS_MAX / 2;
+/// A longer write travels from its shard to the pipeline in a buffer of its own, instead of being
+/// copied into the ring.
+#[doc(hidden)]
+pub const SUBMIT_COPIED_BYTES_MAX: usize = 16 << 10;
 /// Size of the ring that carries requests from a shard to the pipeline.
 pub const SUBMIT_RING_BYTES: usize = 4 << 20;
 /// Slots in the ring that carries messages from the pipeline to a shard.

@@ -202,6 +202,7 @@ impl<'a> SubmitRequest<'a> {
     }
 
     /// Appends the record with its length prefix, leaving out the first `skip` bytes.
+    #[inline]
     pub(crate) fn encode_from(&self, skip: usize, out: &mut Vec<u8>) {
         out.reserve(SubmitRequest::prefix_bytes(self.ids.unwrap_or_default()) + self.body.len());
         self.encode_prefix(skip, out);
@@ -215,7 +216,7 @@ impl<'a> SubmitRequest<'a> {
     }
 
     /// Like `encode_from`, but stops before the body.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn encode_prefix(&self, skip: usize, out: &mut Vec<u8>) {
         let ids = self.ids.unwrap_or_default();
         let (kind, local_bytes) = if self.local.is_some() {
@@ -244,7 +245,9 @@ impl<'a> SubmitRequest<'a> {
             out.extend_from_slice(&terms.encode());
             out.extend_from_slice(&as_of.0.to_le_bytes());
         }
-        out.extend_from_slice(ids);
+        if let Some(ids) = self.ids {
+            out.extend_from_slice(ids);
+        }
     }
 
     /// Decodes a record from another server, without its length prefix. Returns `None` if no shard

@@ -25,6 +25,7 @@ use super::segment::{FIRST_FRAME, LocalHeader, LogLocation, SegmentHeader, file_
 use super::snapshot::SnapshotPointer;
 use super::space::{LogSpace, REPEAT_MS};
 use super::superblock::{AckWatermark, EpochPromise, Superblock};
+use crate::timing::earliest;
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::zxid::Zxid;
@@ -178,7 +179,7 @@ impl Journal {
     /// being replaced, and there is space.
     pub fn ready(&self) -> bool {
         let free = !self.failed && self.in_flight.is_none() && !self.space.switching();
-        free && (self.space.available() > 0 || self.fits(self.frame_bytes_max()))
+        free && (self.space.has_available() || self.fits(self.frame_bytes_max()))
     }
 
     /// Returns whether a frame, followed by a durability mark, fits in the current segment. Any
@@ -227,23 +228,17 @@ impl Journal {
 
     /// Returns the time at which [`Journal::tick`] next has work to do, on the caller's clock.
     pub fn deadline_ms(&self) -> Option<u64> {
-        let mark = self
-            .unmarked_since_ms
-            .filter(|_| self.in_flight.is_none())
-            .map(|since| since + self.config.mark_idle_ms);
-        let repeat = self
-            .in_flight
-            .as_ref()
-            .and_then(|flight| flight.repeat_at_ms);
-        [
-            mark,
-            repeat,
+        let own_ms = match &self.in_flight {
+            Some(flight) => flight.repeat_at_ms,
+            None => self
+                .unmarked_since_ms
+                .map(|since_ms| since_ms + self.config.mark_idle_ms),
+        };
+        let space_ms = earliest(
             self.space.repeat_at_ms(),
             self.space.retry_at_ms(self.now_ms),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        );
+        earliest(own_ms, space_ms)
     }
 
     /// Starts a write of `first` and any batches queued after it. Grouping lets a lagging server

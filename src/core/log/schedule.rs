@@ -77,6 +77,16 @@ impl SnapshotSchedule {
         !self.is_running() && self.since.txns > 0
     }
 
+    /// Returns false only if [`SnapshotSchedule::is_due`] is false whatever the facts are.
+    #[inline]
+    pub(super) fn has_reached_minimum(&self) -> bool {
+        let bytes_min = self.config.snapshot_payload_bytes;
+        let since = &self.since;
+        since.payload_bytes.max(since.frame_bytes / PADDING_FACTOR)
+            >= bytes_min.min(self.payload_bytes_max)
+            || since.txns >= self.config.snapshot_txns
+    }
+
     /// Returns whether the log has grown enough since the last snapshot started.
     pub(super) fn is_due(&self, facts: SnapshotFacts, now_ms: u64) -> bool {
         let LogGrowth {
@@ -165,7 +175,9 @@ mod tests {
                 frame_bytes: mib << 20,
                 txns: (mib << 20) / txn_bytes,
             };
-            schedule.is_due(facts, now_ms)
+            let is_due = schedule.is_due(facts, now_ms);
+            assert!(schedule.has_reached_minimum() || !is_due);
+            is_due
         };
         (1..).find(is_due).unwrap()
     }

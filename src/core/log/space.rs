@@ -156,16 +156,19 @@ impl LogSpace {
         self.slots_before(self.floor())
     }
 
+    #[inline]
+    pub(super) fn has_available(&self) -> bool {
+        self.slots.blank_count() > 0 || self.available() > 0
+    }
+
     /// Counts the blank slots, plus up to `READY_SLOTS` segments that hold nothing after `zxid`.
     fn slots_before(&self, zxid: Zxid) -> usize {
-        let superfluous = self
-            .slots
-            .segments()
-            .iter()
-            .skip(1)
-            .take(READY_SLOTS)
-            .take_while(|next| next.header.base.zxid <= zxid);
-        self.slots.blank_count() + superfluous.count()
+        let segments = self.slots.segments();
+        let has_successor_before = |index: &usize| {
+            let successor = segments.get(index + 1);
+            successor.is_some_and(|next| next.header.base.zxid <= zxid)
+        };
+        self.slots.blank_count() + (0..READY_SLOTS).take_while(has_successor_before).count()
     }
 
     /// Starts the next segment, which continues from `base`.
@@ -351,8 +354,12 @@ impl LogSpace {
             return false;
         }
         self.overdue
-            || self.schedule.is_due(self.snapshot_facts(), now_ms)
+            || self.is_snapshot_due(now_ms)
             || (self.segment_refused && self.available() == 0)
+    }
+
+    fn is_snapshot_due(&self, now_ms: u64) -> bool {
+        self.schedule.has_reached_minimum() && self.schedule.is_due(self.snapshot_facts(), now_ms)
     }
 
     fn snapshot_facts(&self) -> SnapshotFacts {
@@ -369,9 +376,9 @@ impl LogSpace {
             && !self.overdue
             && !self.low()
             && self.may_grow()
-            && !self.schedule.is_due(self.snapshot_facts(), now_ms);
+            && !self.is_snapshot_due(now_ms);
         // Without a spare slot the log waits for the job, and a promise always does.
-        let segment = self.available() > 0 && self.promise.is_none();
+        let segment = self.has_available() && self.promise.is_none();
         DeferrableWrites { snapshot, segment }
     }
 
@@ -613,8 +620,8 @@ impl LogSpace {
         // Truncated slots become free only once a new segment starts, which itself needs one free
         // slot.
         let few_before = |zxid| {
-            self.slots_before(zxid) == 0
-                || self.slots_before(zxid) + self.slots.truncated_count() < READY_SLOTS
+            let free = self.slots_before(zxid);
+            free == 0 || free + self.slots.truncated_count() < READY_SLOTS
         };
         let slots = self.slots.allocated_count();
         let kept = self

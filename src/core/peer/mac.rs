@@ -58,7 +58,7 @@ impl FrameMac {
         group.extend_from_slice(&self.counter.to_le_bytes());
         self.counter += 1;
         let mut gathered_bytes = 0;
-        for part in parts {
+        for part in parts.iter().filter(|part| !part.is_empty()) {
             let taken = part.len().min(GROUP_BYTES - group.len());
             // glibc copies more with `rep movsb`, which is very slow on AMD CPUs if both sides have
             // almost the same page offset.

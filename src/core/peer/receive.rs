@@ -78,7 +78,11 @@ impl PartialFrame {
 
 /// Buffers for the next read on a link. Owns its memory, because a kernel operation may hold it
 /// while in flight.
-pub struct ReceiveBuffers {
+///
+/// It is boxed because it travels in the I/O events, whose size every request pays for.
+pub struct ReceiveBuffers(Box<LinkBuffers>);
+
+struct LinkBuffers {
     partial: Option<PartialFrame>,
     link: Vec<u8>,
     /// `link[start..end]` holds received bytes, and the next read may fill `link[end..until]`.
@@ -90,8 +94,9 @@ pub struct ReceiveBuffers {
 impl ReceiveBuffers {
     /// Returns the buffers to fill, in order. At least one is not empty.
     pub fn parts_mut(&mut self) -> [&mut [u8]; 3] {
-        let link = &mut self.link[self.end..self.until];
-        match &mut self.partial {
+        let buffers = &mut *self.0;
+        let link = &mut buffers.link[buffers.end..buffers.until];
+        match &mut buffers.partial {
             Some(partial) => {
                 let [fields, batch] = partial.rest_mut();
                 [fields, batch, link]
@@ -105,24 +110,24 @@ impl ReceiveBuffers {
     /// Wraps a single buffer for bytes that are not frames, such as TLS records.
     pub fn plain(mut memory: Vec<u8>) -> ReceiveBuffers {
         memory.resize(PEER_RECORDS_BYTES, 0);
-        ReceiveBuffers {
+        ReceiveBuffers(Box::new(LinkBuffers {
             partial: None,
             start: 0,
             end: 0,
             until: memory.len(),
             link: memory,
-        }
+        }))
     }
 
     /// Returns the buffer passed to [`ReceiveBuffers::plain`].
     pub fn into_plain(self) -> Vec<u8> {
-        self.link
+        self.0.link
     }
 }
 
 impl std::fmt::Debug for ReceiveBuffers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Room({} bytes buffered)", self.end - self.start)
+        write!(f, "Room({} bytes buffered)", self.0.end - self.0.start)
     }
 }
 
@@ -130,14 +135,14 @@ impl std::fmt::Debug for ReceiveBuffers {
 pub struct FrameReceiver {
     frame_mac: FrameMac,
     /// `None` while a read is in flight.
-    buffers: Option<ReceiveBuffers>,
+    buffers: Option<Box<LinkBuffers>>,
     frames: VecDeque<PeerFrame>,
     failed: Option<PeerFrameError>,
 }
 
 impl FrameReceiver {
     pub fn new(frame_mac: FrameMac) -> FrameReceiver {
-        let buffers = ReceiveBuffers {
+        let buffers = LinkBuffers {
             partial: None,
             link: vec![0; PEER_READ_AHEAD_BYTES],
             start: 0,
@@ -146,7 +151,7 @@ impl FrameReceiver {
         };
         FrameReceiver {
             frame_mac,
-            buffers: Some(buffers),
+            buffers: Some(Box::new(buffers)),
             frames: VecDeque::new(),
             failed: None,
         }
@@ -162,15 +167,16 @@ impl FrameReceiver {
             Some(_) => (buffers.end + AHEAD_OF_BATCH_BYTES).min(buffers.link.len()),
             None => buffers.link.len(),
         };
-        buffers
+        ReceiveBuffers(buffers)
     }
 
     /// Takes the buffers back after a read of `bytes` bytes and parses the complete frames.
     pub fn filled(
         &mut self,
-        mut buffers: ReceiveBuffers,
+        buffers: ReceiveBuffers,
         mut bytes: usize,
     ) -> Result<(), PeerFrameError> {
+        let mut buffers = buffers.0;
         if let Some(partial) = &mut buffers.partial {
             let into_partial = bytes.min(partial.missing());
             partial.filled += into_partial;
@@ -215,7 +221,7 @@ impl FrameReceiver {
         self.frames.pop_front()
     }
 
-    fn read(&mut self, buffers: &mut ReceiveBuffers) -> Result<(), PeerFrameError> {
+    fn read(&mut self, buffers: &mut LinkBuffers) -> Result<(), PeerFrameError> {
         loop {
             let more = match buffers.partial.take() {
                 Some(partial) => self.read_partial(buffers, partial)?,
@@ -230,7 +236,7 @@ impl FrameReceiver {
     /// Completes a frame that has its own buffers, if its MAC has arrived.
     fn read_partial(
         &mut self,
-        buffers: &mut ReceiveBuffers,
+        buffers: &mut LinkBuffers,
         partial: PartialFrame,
     ) -> Result<bool, PeerFrameError> {
         let there = &buffers.link[buffers.start..buffers.end];
@@ -261,7 +267,7 @@ impl FrameReceiver {
 
     /// Parses a frame that lies entirely in the link buffer, or allocates the buffers for one that
     /// cannot.
-    fn read_small(&mut self, buffers: &mut ReceiveBuffers) -> Result<bool, PeerFrameError> {
+    fn read_small(&mut self, buffers: &mut LinkBuffers) -> Result<bool, PeerFrameError> {
         let there = &buffers.link[buffers.start..buffers.end];
         let Some((lengths, rest)) = there.split_first_chunk::<LENGTHS_BYTES>() else {
             return Ok(false);

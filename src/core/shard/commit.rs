@@ -4,7 +4,7 @@
 //! its response.
 
 use super::Shard;
-use super::read::reads::ChildListCache;
+use super::read::reads::ReadCache;
 use super::write::submits::DeferredResponse;
 use crate::conn_id::ConnId;
 use crate::handoff::committed::CommittedBatch;
@@ -18,6 +18,13 @@ impl Shard {
     /// finally advances the view of the tree. Responses emitted before the batch must be passed to
     /// `on_sequencer_message` first, because some belong between its transactions.
     pub fn apply(&mut self, committed: &Arc<CommittedBatch>) {
+        self.apply_in_sequence(committed, true);
+    }
+
+    /// Like [`Shard::apply`]. Unless the batch `is_last`, the caller must apply the next one before
+    /// any other call.
+    #[doc(hidden)]
+    pub fn apply_in_sequence(&mut self, committed: &Arc<CommittedBatch>, is_last: bool) {
         self.readers.on_batch(&mut self.cx, committed);
         if let Some(batch) = committed.batch() {
             self.cx.budgets.on_applied(batch.bytes().len());
@@ -31,6 +38,16 @@ impl Shard {
         if let Some(times) = committed.times() {
             self.cx.metrics.meter.passed(times, self.cx.now_us);
         }
+
+        // Taking a view writes a reference count that all shards share. If nothing reads the tree
+        // here, this batch and the next can be applied like one.
+        let is_view_read = self.completions.has_resumable()
+            || self.handshakes.can_unpark(self.cx.applied)
+            || committed.audience().concerns_all();
+        if !is_last && !is_view_read {
+            return;
+        }
+
         self.advance_view(committed.view());
         if self.handshakes.can_unpark(self.cx.applied) {
             self.unpark_handshakes();
@@ -148,7 +165,7 @@ impl Shard {
         self.evict();
         self.cx.sessions.clear_addresses();
         self.readers.replays.on_tree_replaced();
-        self.cx.children_cache = ChildListCache::default();
+        self.cx.read_cache = ReadCache::default();
     }
 
     /// Switches reads to `view` and resumes the connections that received a response, whose next
@@ -280,5 +297,49 @@ impl Shard {
                         .send_deferred(cx, &mut shard.handshakes, conn, &message)
                 })
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::ShardConfig;
+    use crate::tree::TreeState;
+    use falconer_wire::aligned::AlignedBuf;
+    use falconer_wire::batch::BatchBuilder;
+    use falconer_wire::code::Code;
+    use falconer_wire::txn::{Op, Txn};
+    use falconer_wire::zxid::Zxid;
+
+    fn commit(state: &mut TreeState, op: Op<'_>) -> Arc<CommittedBatch> {
+        let txn = Txn {
+            zxid: state.applied().max(Zxid::begin(1)).next(),
+            time_ms: 0,
+            session: 0,
+            origin: Origin::default(),
+            op,
+        };
+        let mut builder = BatchBuilder::default();
+        builder.push(&txn).unwrap();
+        let batch = builder.close(0, Zxid::ZERO, 0, AlignedBuf::with_capacity(1));
+        Arc::new(CommittedBatch::new(state, Arc::new(batch), 1, 1))
+    }
+
+    #[test]
+    fn a_shard_takes_only_the_views_that_it_may_read() {
+        let mut state = TreeState::new(false);
+        let mut shard = Shard::new(ShardConfig::default(), state.publish());
+        let failed_write = || Op::Error {
+            code: Code::NO_NODE,
+        };
+
+        let mut is_view_taken = |op, is_last| {
+            let committed = commit(&mut state, op);
+            shard.apply_in_sequence(&committed, is_last);
+            Arc::ptr_eq(shard.state(), committed.view())
+        };
+        assert!(!is_view_taken(failed_write(), false));
+        assert!(is_view_taken(Op::NewEpoch { leader: 1 }, false));
+        assert!(is_view_taken(failed_write(), true));
     }
 }

@@ -11,7 +11,7 @@ use super::limits::scheduler::Scheduler;
 use super::monitoring::audit::ShardAuditLog;
 use super::monitoring::metrics::ShardMetrics;
 use super::read::long_reads::LongReads;
-use super::read::reads::{ChildListCache, ReadContext};
+use super::read::reads::{ReadCache, ReadContext};
 use super::session::lease::{LeaseVerdict, ShardLease};
 use super::session::session_table::SessionTable;
 use super::write::submits::SubmitQueue;
@@ -47,7 +47,7 @@ pub(super) struct ShardContext {
     /// The last transaction applied.
     pub applied: Zxid,
     pub history: ChangeHistory,
-    pub children_cache: ChildListCache,
+    pub read_cache: ReadCache,
 
     // The clients.
     pub conns: ConnectionTable,
@@ -90,7 +90,7 @@ impl ShardContext {
             applied: state.applied(),
             state,
             history: ChangeHistory::default(),
-            children_cache: ChildListCache::default(),
+            read_cache: ReadCache::default(),
             conns: ConnectionTable::default(),
             sessions: SessionTable::new(shared),
             scheduler: Scheduler::new(config.credit_pool.clone()),
@@ -188,7 +188,7 @@ impl ShardContext {
             &self.config,
             &self.state,
             watches,
-            &mut self.children_cache,
+            &mut self.read_cache,
             ids,
         );
         let work_max = self.config.read_work_max;

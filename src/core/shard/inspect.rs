@@ -109,7 +109,7 @@ impl Shard {
             &self.cx.config,
             &self.cx.state,
             self.delivery.watches_mut(),
-            &mut self.cx.children_cache,
+            &mut self.cx.read_cache,
             &ids,
         )
         .serve(

@@ -52,6 +52,7 @@ pub use session::login_throttle as guesses;
 pub use write::credit::CreditPool;
 
 use crate::handoff::message::ToSequencer;
+use crate::timing::earliest;
 use crate::tree::TreeView;
 use crate::watch::Watches;
 use connection::conn::{ClientConn, ConnPhase};
@@ -133,7 +134,9 @@ impl Shard {
             conn.waits = false;
             shard.run(conn);
         };
-        self.advance_shutdown();
+        if self.shutdown.is_some() {
+            self.advance_shutdown();
+        }
         self.cx.release_finished_reservations();
         self.cx.scheduler.wake_delayed(self.cx.now_ms);
         while !self.cx.submits.is_full()
@@ -227,10 +230,17 @@ impl Shard {
         self.cx.submits.push(ToSequencer::Report { at_ms: now_ms });
     }
 
-    /// Returns the encoded `ToSequencer` records for the ring. Records that do not fit stay here;
-    /// above a limit, no request is executed.
+    /// Returns the next buffer of encoded `ToSequencer` records for the ring. Call until that is
+    /// empty. Records that do not fit stay here; above a limit, no request is executed.
     pub fn submits(&mut self) -> &mut Vec<u8> {
         self.cx.submits.records()
+    }
+
+    /// Returns whether [`Shard::submits`] has records.
+    #[doc(hidden)]
+    #[inline]
+    pub fn has_submits(&self) -> bool {
+        !self.cx.submits.is_empty()
     }
 
     /// Returns the next action, or `None` if there is no more for this loop iteration.
@@ -299,8 +309,7 @@ impl Shard {
         let grant = self.cx.budgets.grant();
         let eviction_ms = grant.eviction.map(|_| grant.until_ms);
         let scheduled_ms = self.cx.scheduler.wake_ms(self.cx.now_ms);
-        let times_ms = [scheduled_ms, eviction_ms, self.cx.lease.wake_ms()];
-        times_ms.into_iter().flatten().min()
+        earliest(earliest(scheduled_ms, eviction_ms), self.cx.lease.wake_ms())
     }
 
     pub fn state(&self) -> &Arc<TreeView> {

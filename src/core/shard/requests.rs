@@ -1,7 +1,7 @@
 //! Executes a connection's input: splits it into frames, applies the limits, and passes each
 //! request on to `serve` or `writes`.
 
-use super::connection::conn::{ClientConn, ConnPhase, InputFrame, split_header};
+use super::connection::conn::{ClientConn, ConnPhase, InputFrame, SPARE_BYTES_MAX, split_header};
 use super::context::ShardContext;
 use super::keeper::detect_framing;
 use super::limits::client_limit::{ClientLimit, other_protocol};
@@ -91,6 +91,13 @@ impl Shard {
             }
             return;
         }
+        if conn.paused || conn.unparsed() >= INPUT_SLACK_BYTES {
+            self.pause_or_resume(conn);
+        }
+    }
+
+    /// Stops receiving while much input waits, and receives again once that can be executed.
+    fn pause_or_resume(&mut self, conn: &mut ClientConn) {
         let may_receive = self.cx.may_execute(conn) || self.cx.may_receive_ahead(conn);
         match conn.pause_change(may_receive) {
             Some(true) => {
@@ -135,7 +142,7 @@ impl Shard {
         if !self.delivery.try_catch_up(&mut self.cx, conn) {
             return 0;
         }
-        while self.cx.may_execute(conn) {
+        while used < bytes.len() && self.cx.may_execute(conn) {
             match conn.frame(
                 &bytes[used..],
                 &self.cx.config.bounds,
@@ -146,6 +153,7 @@ impl Shard {
                         prefetched =
                             used + self.cx.prefetch(&bytes[used..], self.writes.has_lookups());
                     }
+                    let output_bytes = conn.output.len();
                     if let Err(reason) = self.on_frame(conn, frame) {
                         self.cx.scheduler.charge(conn, cost::REQUEST);
                         self.cx.scheduler.wait(conn, reason);
@@ -156,6 +164,10 @@ impl Shard {
                         .charge(conn, cost::REQUEST + frame.len() as u64);
                     used += 4 + frame.len();
                     conn.on_executed();
+                    if conn.output.len() > output_bytes + SPARE_BYTES_MAX {
+                        let like_requests = (bytes.len() - used) / (4 + frame.len());
+                        conn.reserve_output(like_requests, conn.output.len() - output_bytes);
+                    }
                 }
                 InputFrame::Partial if bytes.len() - used > INPUT_SLACK_BYTES => {
                     self.cx.pace_frame(conn, &bytes[used..]);
@@ -254,22 +266,27 @@ impl Shard {
 impl ShardContext {
     /// Prefetches the nodes that the next few frames look up. Returns the total size of those
     /// frames.
-    fn prefetch(&self, bytes: &[u8], with_writes: bool) -> usize {
-        let Some(mut prefetch) = self.state.prefetch() else {
+    fn prefetch(&mut self, bytes: &[u8], with_writes: bool) -> usize {
+        let Some(mut writes) = self.state.prefetch() else {
             return bytes.len();
         };
+
         let mut frames = jute::JuteReader::new(bytes);
         let requests =
             std::iter::from_fn(|| split_header(frames.buffer().ok()??)).take(PREFETCHED_TOGETHER);
+        let reads = &mut self.read_cache.hints;
+        reads.clear();
         for (_, op, body) in requests {
             if !is_sequenced(op) {
                 if let Some(path) = leading_path(op, body) {
-                    prefetch.add(path);
+                    reads.add(&self.state, path);
                 }
             } else if with_writes {
-                prefetch.add_write(op, body);
+                writes.add_write(op, body);
             }
         }
+        reads.prefetch(&self.state);
+
         bytes.len() - frames.rest().len()
     }
 

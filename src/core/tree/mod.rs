@@ -23,6 +23,7 @@ mod compaction;
 mod digest;
 mod flip;
 mod heap;
+mod hints;
 pub(crate) mod index;
 #[cfg(test)]
 mod model;
@@ -61,6 +62,7 @@ pub use apply::{ApplyOptions, ApplyOutput, ChangeKind, NodeChange, OpResult};
 #[doc(hidden)]
 pub use flip::BitFlip;
 pub use heap::{PrefaultTask, set_huge_pages, set_prefaulter};
+pub(crate) use hints::NodeHints;
 pub use path_index::TOGETHER as PREFETCHED_TOGETHER;
 pub(crate) use prefetch::TxnPrefetcher;
 pub use quota::{Quota, QuotaValues};

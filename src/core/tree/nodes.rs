@@ -175,6 +175,12 @@ impl NodeStore {
         self.index.prefetch(mem, keys)
     }
 
+    /// Like [`NodeStore::prefetch`], for a version that many later ones have replaced.
+    pub(super) fn prefetch_old(&self, mem: HeapRef<'_>, keys: &[u64]) -> [HeapHandle; TOGETHER] {
+        self.index.prefetch_copies(mem, keys);
+        self.index.prefetch(mem, keys)
+    }
+
     /// Returns whether the tree has too many parents to keep them in the CPU cache.
     pub(super) fn has_cold_parents(&self) -> bool {
         self.numbers() >= CACHED_PARENTS_MAX

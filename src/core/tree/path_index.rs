@@ -122,21 +122,34 @@ impl PathIndex {
     /// Returns the first node in the bucket itself that may have this hash. Without one, returns
     /// the overflow list or the null handle.
     #[inline(always)]
-    fn probe(&self, mem: HeapRef<'_>, number: u32, hash: u64) -> Result<HeapHandle, HeapHandle> {
-        mem.buckets().read(number, self.version, |bucket| {
-            let (len, overflow) = shape(bucket);
-            (0..len)
-                .map(|at| bucket.slot(at))
-                .find(|entry| has_hash(*entry, hash))
-                .map(node)
-                .ok_or(overflow)
-        })
+    fn probe(
+        &self,
+        mem: HeapRef<'_>,
+        bucket: &Bucket,
+        hash: u64,
+    ) -> Result<HeapHandle, HeapHandle> {
+        mem.buckets().read(
+            bucket,
+            self.version,
+            #[inline(always)]
+            |bucket| {
+                let (len, overflow) = shape(bucket);
+                let found = bucket.slots(len).find(|entry| has_hash(*entry, hash));
+                found.map(node).ok_or(overflow)
+            },
+        )
+    }
+
+    #[inline(always)]
+    fn bucket<'a>(&self, mem: HeapRef<'a>, hash: u64) -> &'a Bucket {
+        mem.buckets().current(self.number(hash))
     }
 
     /// Appends all entries of a bucket to `out`, and returns its overflow list.
     #[inline(never)]
     fn load(&self, mem: HeapRef<'_>, number: u32, out: &mut Entries) -> HeapHandle {
-        let ((len, overflow), slots) = mem.buckets().read(number, self.version, |bucket| {
+        let bucket = mem.buckets().current(number);
+        let ((len, overflow), slots) = mem.buckets().read(bucket, self.version, |bucket| {
             let slots: [u64; SLOTS] = std::array::from_fn(|at| bucket.slot(at));
             (shape(bucket), slots)
         });
@@ -202,8 +215,7 @@ impl PathIndex {
         hash: u64,
         mut is_it: impl FnMut(HeapHandle) -> bool,
     ) -> Option<HeapHandle> {
-        let number = self.number(hash);
-        let mut candidate = match self.probe(mem, number, hash) {
+        let mut candidate = match self.probe(mem, self.bucket(mem, hash), hash) {
             Ok(candidate) => candidate,
             Err(overflow) => candidates(overflow_entries(mem, overflow), hash).next()?,
         };
@@ -227,16 +239,16 @@ impl PathIndex {
     /// their cache misses overlap. Returns the first candidate for each hash, or the null handle.
     pub(super) fn prefetch(&self, mem: HeapRef<'_>, hashes: &[u64]) -> [HeapHandle; TOGETHER] {
         let hashes = &hashes[..hashes.len().min(TOGETHER)];
-        let mut numbers = [0; TOGETHER];
-        for (number, hash) in numbers.iter_mut().zip(hashes) {
-            *number = self.number(*hash);
-            mem.buckets().prefetch(*number);
+        let mut buckets = [mem.buckets().current(0); TOGETHER];
+        for (bucket, hash) in buckets.iter_mut().zip(hashes) {
+            *bucket = self.bucket(mem, *hash);
+            bucket.prefetch();
         }
 
         let mut nodes = [HeapHandle::NONE; TOGETHER];
         let mut overflows = SmallVec::<[(usize, HeapHandle); TOGETHER]>::new();
         for (at, hash) in hashes.iter().enumerate() {
-            match self.probe(mem, numbers[at], *hash) {
+            match self.probe(mem, buckets[at], *hash) {
                 Ok(node) => {
                     mem.prefetch(node, NODE_LINES);
                     nodes[at] = node;
@@ -260,6 +272,18 @@ impl PathIndex {
             mem.prefetch_rest(*node, NODE_LINES);
         }
         nodes
+    }
+
+    /// Call before [`PathIndex::prefetch`] in an old version. Its buckets are then mostly copies,
+    /// each of which would be a cache miss of its own.
+    pub(super) fn prefetch_copies(&self, mem: HeapRef<'_>, hashes: &[u64]) {
+        for hash in hashes {
+            self.bucket(mem, *hash).prefetch();
+        }
+        for hash in hashes {
+            mem.buckets()
+                .prefetch_copy(self.bucket(mem, *hash), self.version);
+        }
     }
 
     /// Returns the two to four buckets of the part that covers `hash`, and the first hash of the
@@ -291,7 +315,8 @@ impl PathIndex {
     /// Moves the overflow lists of the part that covers `hash` out of closed chunks.
     pub(super) fn compact_part(&mut self, heap: &mut Heap, hash: u64) {
         for number in self.part(hash).0 {
-            let (_, overflow) = heap.mem().buckets().read(number, self.version, shape);
+            let buckets = heap.mem().buckets();
+            let (_, overflow) = buckets.read(buckets.current(number), self.version, shape);
             if heap.is_closed(overflow) {
                 self.rewrite(heap, number, |_| ());
             }
@@ -403,7 +428,7 @@ fn candidates(entries: &[u64], hash: u64) -> impl Iterator<Item = HeapHandle> {
 
 #[inline]
 fn slot_of(bucket: &Bucket, entry: u64) -> Option<usize> {
-    (0..shape(bucket).0).find(|at| bucket.slot(*at) == entry)
+    bucket.slots(shape(bucket).0).position(|slot| slot == entry)
 }
 
 fn position(entries: &[u64], wanted: u64) -> usize {

@@ -37,6 +37,9 @@ pub(super) struct TreeRoot {
 }
 
 /// A read-only version of the tree as of [`TreeView::applied`].
+// The alignment keeps the reference count of an `Arc`, which every shard writes, out of the cache
+// lines that reads use.
+#[repr(align(128))]
 pub struct TreeView {
     pub(super) reader: HeapReader,
     pub(super) acls: AclLists,

@@ -121,7 +121,7 @@ impl TreeWalk {
             .children
             .iter()
             .zip(&listed.keys)
-            .zip(nodes.prefetch(mem, &listed.keys))
+            .zip(nodes.prefetch_old(mem, &listed.keys))
         {
             let path = &listed.paths[child.path.clone()];
             let name = &path[path.len() - child.name_bytes..];

@@ -64,7 +64,8 @@ impl Watches {
 
         let is_worthwhile = self.compaction.is_worthwhile(self.memory_bytes);
         self.compaction.phase = match self.compaction.phase {
-            Idle | Due { .. } if !is_worthwhile => Idle,
+            Idle if !is_worthwhile => return,
+            Due { .. } if !is_worthwhile => Idle,
             Idle => Due {
                 at_ms: now_ms + DELAY_MS,
             },

@@ -199,6 +199,10 @@ impl Transitions {
     /// Logs the role changes after the first `logged`, and returns the total.
     pub(super) fn log_after(&self, logged: u64) -> u64 {
         let Transitions { recent, count, .. } = self;
+        if logged == *count {
+            return logged;
+        }
+
         let first = recent.len().saturating_sub((count - logged) as usize);
         for &Transition {
             to,

@@ -156,6 +156,11 @@ impl<T: Send + Sync> CommitReader<T> {
         self.shared.published.0.load(Ordering::Acquire)
     }
 
+    /// Returns the index of the next batch that this shard applies.
+    pub(crate) fn cursor(&self) -> u64 {
+        self.cursor
+    }
+
     /// Passes every batch before `published`, an earlier result of [`CommitReader::published`], to
     /// `f` in order and advances the cursor. Returns the number of batches.
     pub fn drain(&mut self, published: u64, mut f: impl FnMut(&Arc<T>)) -> u64 {

@@ -9,7 +9,7 @@
 //! The loop never awaits. It owns its thread until it exits, and blocks in its I/O ring when idle.
 
 use crate::config::TuningSection;
-use crate::control::{CoreMessage, ServerShared};
+use crate::control::{CoreMessage, ServerShared, Uptime};
 use crate::event_loop::pipeline::PipelineDriver;
 use crate::event_loop::shard::ShardDriver;
 use crate::event_loop::wake_window::WakeWindow;
@@ -85,7 +85,7 @@ impl CoreLoop {
         self.submit();
     }
 
-    fn run_iteration(&mut self) -> ClockReading {
+    fn run_iteration(&mut self) -> Uptime {
         let CoreLoop {
             ring,
             shard,
@@ -107,15 +107,18 @@ impl CoreLoop {
                     .count(),
             );
         }
-        let now = self.server.now();
-        self.server.cores[self.core].on_iteration(now);
+        let now = self.server.uptime();
+        let core = &self.server.cores[self.core];
+        core.on_iteration(now.ms);
         // Taken first, so that a message sees every batch that was published before it.
-        let messages = self.server.cores[self.core].take_messages();
+        let messages = core.has_messages().then(|| core.take_messages());
         if let Some(pipeline) = pipeline {
             pipeline.complete_writes(ring, now);
         }
         shard.apply(now);
-        self.handle_messages(messages, now);
+        if let Some(messages) = messages {
+            self.handle_messages(messages, now.with_wall_clock());
+        }
         self.handle_events();
         let CoreLoop {
             ring,
@@ -138,17 +141,16 @@ impl CoreLoop {
         }
         shard.perform_actions(ring, now);
         if shard.has_responses() {
-            shard.on_responses_sent(self.server.now());
+            shard.on_responses_sent(self.server.uptime());
         }
         if let Some(audit) = &self.server.audit {
-            audit.write(shard.take_audit_lines(), now.wall_ms);
+            audit.write(shard.take_audit_lines(), now.with_wall_clock().wall_ms);
         }
         now
     }
 
     fn handle_events(&mut self) {
-        let mut events = std::mem::take(&mut self.events);
-        let mut remaining = events.drain(..);
+        let mut remaining = self.events.drain(..);
         while let Some(event) = remaining.next() {
             if let Some(later) = remaining.as_slice().get(PREFETCH_DISTANCE) {
                 self.shard.prefetch(later);
@@ -164,10 +166,9 @@ impl CoreLoop {
                 _ => self.shard.handle(&mut self.ring, event),
             }
         }
-        drop(remaining);
-        self.events = events;
     }
 
+    #[inline(never)]
     fn handle_messages(&mut self, messages: Vec<CoreMessage>, now: ClockReading) {
         for message in messages {
             match (message, &mut self.pipeline) {
@@ -196,7 +197,7 @@ impl CoreLoop {
     }
 
     /// Waits for work. A thread that publishes for this core after the announcement wakes it.
-    fn sleep(&mut self, now: ClockReading) {
+    fn sleep(&mut self, now: Uptime) {
         let pipeline_ms = self
             .pipeline
             .as_ref()

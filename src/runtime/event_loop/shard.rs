@@ -7,7 +7,7 @@ use crate::channel::commit_ring::CommitReader;
 use crate::channel::mesh::{ByteProducer, SlotConsumer};
 use crate::control::{
     CoreHandle, CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, KerberosResult,
-    PipelineMessage, ServerShared, TAKE,
+    PipelineMessage, ServerShared, TAKE, Uptime,
 };
 use crate::event_loop::report;
 use crate::event_loop::sockets::{ClientSockets, ClosedSocket};
@@ -121,7 +121,7 @@ impl ShardDriver {
 
     /// Applies all published batches. Runs before the requests of the same iteration, so that a
     /// read sees every write that this server has acknowledged.
-    pub(crate) fn apply(&mut self, now: ClockReading) {
+    pub(crate) fn apply(&mut self, now: Uptime) {
         self.machine.begin_iteration(now.us);
         self.share_outstanding();
         let ShardDriver {
@@ -133,18 +133,20 @@ impl ShardDriver {
         channels
             .responses
             .drain(|message| machine.on_sequencer_message(message));
-        let apply = if channels.core < channels.server.shards {
-            Shard::apply
-        } else {
-            Shard::follow
-        };
-        channels
-            .commits
-            .drain(published, |committed| apply(machine, committed));
+        let has_clients = channels.core < channels.server.shards;
+        let mut unapplied = published - channels.commits.cursor();
+        channels.commits.drain(published, |committed| {
+            unapplied -= 1;
+            if has_clients {
+                machine.apply_in_sequence(committed, unapplied == 0);
+            } else {
+                machine.follow(committed);
+            }
+        });
     }
 
     /// Records that this iteration's responses are being sent.
-    pub(crate) fn on_responses_sent(&mut self, now: ClockReading) {
+    pub(crate) fn on_responses_sent(&mut self, now: Uptime) {
         self.machine.end_iteration(now.us);
     }
 
@@ -404,7 +406,7 @@ impl ShardDriver {
     // ---- requests and responses
 
     /// Runs the periodic work if it is due.
-    pub(crate) fn tick(&mut self, ring: &mut IoRing, now: ClockReading) {
+    pub(crate) fn tick(&mut self, ring: &mut IoRing, now: Uptime) {
         if now.ms < self.next_tick_ms {
             return;
         }
@@ -435,10 +437,14 @@ impl ShardDriver {
     /// Moves requests into the pipeline's ring, and resumes connections that were waiting for
     /// space.
     pub(crate) fn submit(&mut self, ring: &mut IoRing) {
-        self.send_submits(ring);
+        if self.machine.has_submits() {
+            self.send_submits(ring);
+        }
         self.machine.resume();
-        self.send_submits(ring);
-        self.stuck = self.machine.is_stalled() || !self.machine.submits().is_empty();
+        if self.machine.has_submits() {
+            self.send_submits(ring);
+        }
+        self.stuck = self.machine.is_stalled() || self.machine.has_submits();
     }
 
     fn send_submits(&mut self, ring: &mut IoRing) {
@@ -454,10 +460,13 @@ impl ShardDriver {
     }
 
     /// Carries out the state machine's actions, arms receives, and cleans up closed sockets.
-    pub(crate) fn perform_actions(&mut self, ring: &mut IoRing, now: ClockReading) {
+    pub(crate) fn perform_actions(&mut self, ring: &mut IoRing, now: Uptime) {
         loop {
             while let Some(action) = self.machine.next_action() {
                 self.perform(ring, action, now);
+            }
+            if !self.sockets.has_deferred_work() {
+                break;
             }
             self.sockets.end_iteration(ring);
             let closed = self.sockets.take_closed();
@@ -502,7 +511,7 @@ impl ShardDriver {
         }
     }
 
-    fn perform(&mut self, ring: &mut IoRing, action: ShardAction, now: ClockReading) {
+    fn perform(&mut self, ring: &mut IoRing, action: ShardAction, now: Uptime) {
         match action {
             ShardAction::Flush(conn) => self.flush(ring, conn),
             ShardAction::Close(conn) if self.machine.is_aborted(conn) => {
@@ -569,7 +578,7 @@ impl ShardDriver {
     }
 
     /// Returns how long this shard may sleep, in ms.
-    pub(crate) fn idle_ms(&self, now: ClockReading) -> u64 {
+    pub(crate) fn idle_ms(&self, now: Uptime) -> u64 {
         if self.tls.are_waiting() || self.machine.has_more() {
             return 0;
         }

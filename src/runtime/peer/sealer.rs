@@ -3,12 +3,14 @@
 
 use crate::ring::SendBuffer;
 use falconer_auth::tls::PeerTlsSession;
-use falconer_core::peer::{FrameMac, PING, frame_around};
+use falconer_core::peer::{FrameMac, MAC_BYTES, PING, frame_around};
 use falconer_core::zab::message::EncodedPeerMessage;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// Message heads longer than this are sent in place instead of being copied.
+/// Message heads and batches longer than this are sent in place instead of being copied.
 const COPIED_BYTES_MAX: usize = 4096;
+/// What a frame adds to its message.
+const FRAMING_BYTES: usize = 4 + MAC_BYTES;
 
 /// The MAC and TLS state of one link. Its output must be sent in order.
 pub(super) struct LinkSealer {
@@ -52,25 +54,34 @@ impl LinkSealer {
         SendBuffer::Own([&before, PING, &mac].concat())
     }
 
-    /// Frames messages and adds their MACs. Small parts are coalesced; batches are not copied.
+    /// Frames messages and adds their MACs. Small parts are coalesced; large ones are not copied.
     fn frame(&mut self, messages: Vec<EncodedPeerMessage>) -> Vec<SendBuffer> {
-        let mut pieces = Vec::new();
-        let mut run = Vec::new();
+        let mut pieces = Vec::with_capacity(1);
+        let first_bytes = messages[0].bytes().min(COPIED_BYTES_MAX);
+        let mut run = Vec::with_capacity(FRAMING_BYTES + first_bytes);
+
         for message in messages {
             let (before, mac) = frame_around(&mut self.mac, &message.head, message.batch_bytes());
             run.extend_from_slice(&before);
+
             if message.head.len() <= COPIED_BYTES_MAX {
                 run.extend_from_slice(&message.head);
             } else {
                 pieces.push(SendBuffer::Own(std::mem::take(&mut run)));
                 pieces.push(SendBuffer::Shared(message.head));
             }
-            if let Some(batch) = message.batch {
-                pieces.push(SendBuffer::Own(std::mem::take(&mut run)));
-                pieces.push(SendBuffer::Batch(batch));
+
+            match message.batch {
+                Some(batch) if batch.bytes().len() > COPIED_BYTES_MAX => {
+                    pieces.push(SendBuffer::Own(std::mem::take(&mut run)));
+                    pieces.push(SendBuffer::Batch(batch));
+                }
+                Some(batch) => run.extend_from_slice(batch.bytes()),
+                None => {}
             }
             run.extend_from_slice(&mac);
         }
+
         pieces.push(SendBuffer::Own(run));
         pieces
     }

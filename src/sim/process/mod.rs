@@ -379,7 +379,8 @@ impl SimProcess {
         }
         while let Some(committed) = self.published.get(shard.applied) {
             let events = (shard.slept_through > 0).then(|| shard.replica.report().events);
-            shard.replica.apply(committed);
+            let is_last = self.published.get(shard.applied + 1).is_none();
+            shard.replica.apply_in_sequence(committed, is_last);
             if events.is_some_and(|events| events != shard.replica.report().events) {
                 violated(
                     "W8",
@@ -391,7 +392,7 @@ impl SimProcess {
             }
             shard.slept_through = shard.slept_through.saturating_sub(1);
             shard.applied += 1;
-            applied(shard.replica.state());
+            applied(committed.view());
         }
     }
 
@@ -685,11 +686,13 @@ impl SimShard {
 
     /// Moves the shard's submitted requests into the ring, record by record.
     fn submit(&mut self, ring: &mut VecDeque<Vec<u8>>) {
-        let submits = std::mem::take(self.replica.submits());
-        let mut rest = &submits[..];
-        while let Some((record, behind)) = next_record(rest) {
-            ring.push_back(record.to_vec());
-            rest = behind;
+        while self.replica.has_submits() {
+            let submits = std::mem::take(self.replica.submits());
+            let mut rest = &submits[..];
+            while let Some((record, behind)) = next_record(rest) {
+                ring.push_back(record.to_vec());
+                rest = behind;
+            }
         }
     }
 }

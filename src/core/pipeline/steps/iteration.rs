@@ -24,6 +24,7 @@ use crate::pipeline::timeline::BatchTimeline;
 use crate::pipeline::tree::AppliedTree;
 use crate::pipeline::work::{BackgroundTask, LoadPermit, SnapshotSource, TaskResult};
 use crate::sequencer::{LinkFrame, PinPressure, Sequencer, SequencerEffect};
+use crate::timing::earliest;
 use crate::zab::{self, RoleStatus};
 use falconer_wire::batch::Batch;
 use falconer_wire::zxid::Zxid;
@@ -865,15 +866,12 @@ impl Pipeline {
         let sequencer_ms =
             (!self.config.alone && self.begun).then(|| later(self.sequencer.deadline_ms()));
         let window_ms = self.commit_window.end_us().map(|us| us.div_ceil(1000));
-        let first = [
-            sequencer_ms,
-            window_ms,
-            self.sequencer.pinned.pause_end_ms(),
-            self.journal.deadline_ms().map(later),
-        ]
-        .into_iter()
-        .flatten()
-        .min();
+        let pause_ms = self.sequencer.pinned.pause_end_ms();
+        let journal_ms = self.journal.deadline_ms().map(later);
+        let first = earliest(
+            earliest(sequencer_ms, window_ms),
+            earliest(pause_ms, journal_ms),
+        );
         first.map_or(tick_ms, |ms| ms.min(tick_ms))
     }
 }

@@ -72,6 +72,8 @@ pub(crate) struct EnsembleMemory {
     /// Peers whose latest link accepts announcements.
     listeners: BTreeSet<u16>,
     peers: BTreeMap<u16, MemoryLimits>,
+    /// At most the lowest limit of the tree in `peers`.
+    peer_tree_bytes_min: usize,
     /// The memory of the tree as last reported: of its current version, and of older ones.
     live_bytes: usize,
     pinned_bytes: usize,
@@ -90,6 +92,7 @@ impl EnsembleMemory {
             available_bytes: usize::MAX,
             listeners: BTreeSet::new(),
             peers: BTreeMap::new(),
+            peer_tree_bytes_min: usize::MAX,
             live_bytes: 0,
             pinned_bytes: 0,
             is_full: false,
@@ -136,6 +139,8 @@ impl EnsembleMemory {
 
     pub(crate) fn on_announcement(&mut self, peer: u16, limits: MemoryLimits) {
         self.peers.insert(peer, limits);
+        let tree_limits = self.peers.values().map(|limits| limits.tree_bytes);
+        self.peer_tree_bytes_min = tree_limits.fold(usize::MAX, Ord::min);
     }
 
     /// Keeps the tree within `bytes` as well as its configured limit. Its current version may also
@@ -193,6 +198,12 @@ impl EnsembleMemory {
     ) {
         self.live_bytes = live_bytes;
         self.pinned_bytes = pinned_bytes;
+        let is_below_every_limit =
+            live_bytes + pinned_bytes <= self.own.tree_bytes.min(self.peer_tree_bytes_min);
+        if is_below_every_limit && !self.is_full {
+            return;
+        }
+
         let (max, server) = self.lowest(members, |limits| limits.tree_bytes);
         let tree_mib = live_bytes >> 20;
         let is_full = live_bytes

@@ -129,6 +129,7 @@ impl WatchDelivery {
         !self.has_backlog() || conn.phase != ConnPhase::Open || self.catch_up_or_wait(cx, conn)
     }
 
+    #[inline(never)]
     fn catch_up_or_wait(&mut self, cx: &mut ShardContext, conn: &mut ClientConn) -> bool {
         let is_caught_up = if self.awaits_matching(conn, &mut cx.scheduler) {
             false

@@ -15,7 +15,7 @@ use crate::shard::limits::memory_wait::MemoryWait;
 use crate::shard::session::lease::LeaseVerdict;
 use crate::timing::ResponseStats;
 use falconer_auth::sasl::DigestChallenge;
-use falconer_wire::limits::{HANDSHAKE_BYTES_MAX, INPUT_SLACK_BYTES};
+use falconer_wire::limits::{HANDSHAKE_BYTES_MAX, INPUT_SLACK_BYTES, TURN_WORK_MAX};
 use falconer_wire::record::{AuthId, ConnectRequest};
 use falconer_wire::request::{SetWatchesCursor, opcode};
 use falconer_wire::txn::Origin;
@@ -516,6 +516,21 @@ impl ClientConn {
         self.backlog.bytes() + self.output.len() + self.in_flight
     }
 
+    /// Makes room for `count` more responses of this size. A buffer that grows by doubling would
+    /// copy each of them twice more.
+    #[cold]
+    pub(crate) fn reserve_output(&mut self, count: usize, response_bytes: usize) {
+        /// The guess may be wrong, and unused capacity does not count as the connection's memory.
+        const RESPONSES_MAX: usize = 16;
+
+        // The last response must not find the buffer just too short.
+        let spare_bytes = self.output.capacity() - self.output.len();
+        if count > 0 && spare_bytes < 2 * response_bytes {
+            let bytes = (count.min(RESPONSES_MAX) + 1) * response_bytes;
+            self.output.reserve(bytes.min(TURN_WORK_MAX as usize));
+        }
+    }
+
     /// Appends a part after all existing output, without copying it.
     pub fn append(&mut self, part: OutputPart) {
         self.backlog.push(Some(std::mem::take(&mut self.output)));
@@ -675,7 +690,9 @@ impl ClientConn {
     /// Records a submitted request. Its response will contain `echo`.
     pub fn submitted(&mut self, submitted: SubmittedRequest, echo: &[u8]) {
         debug_assert_eq!(submitted.echo_bytes, echo.len());
-        self.held.extend(echo);
+        if !echo.is_empty() {
+            self.held.extend(echo);
+        }
         self.pending.push_back(QueuedRequest::Submitted(submitted));
     }
 

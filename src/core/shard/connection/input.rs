@@ -10,8 +10,8 @@ use std::collections::VecDeque;
 /// setWatches is reserved at once. Its pages are only allocated on first use.
 const LONG_BYTES: usize = 2 << 20;
 
-/// The buffer grows towards the length of a partial frame by at most this factor, so that a false
-/// length reserves little.
+/// The rest of a partial frame is reserved once the buffer then grows by at most this factor, so
+/// that a false length reserves little.
 const GROWTH_MAX: usize = 16;
 
 /// Buffered input of one connection.
@@ -63,14 +63,14 @@ impl InputBuffer {
         }
         let frame_bytes = self.first_frame_bytes().min(FRAME_BYTES_CEILING);
         if self.bytes.len() > LONG_BYTES {
-            self.bytes.reserve(frame_bytes.max(8 * LONG_BYTES));
-        } else {
-            self.bytes.reserve(
-                more + frame_bytes
-                    .min(GROWTH_MAX * self.waiting().len())
-                    .min(LONG_BYTES),
-            );
+            return self.bytes.reserve(frame_bytes.max(8 * LONG_BYTES));
         }
+
+        // A step part of the way would only make the last one copy more.
+        let wanted_bytes = frame_bytes.min(LONG_BYTES);
+        let is_plausible = wanted_bytes <= GROWTH_MAX * self.len();
+        self.bytes
+            .reserve(more + if is_plausible { wanted_bytes } else { 0 });
     }
 
     /// Consumes the next `used` bytes. Frees the buffer when it becomes empty.
@@ -160,5 +160,26 @@ mod tests {
         input.add(&(1u32 << 20).to_be_bytes());
         input.add(&[0; 100]);
         assert!(input.bytes.capacity() < 200);
+    }
+
+    #[test]
+    fn a_long_frame_is_hardly_moved_wherever_its_first_receive_ends() {
+        const FRAME_BYTES: usize = 64 << 10;
+        let frame = [&(FRAME_BYTES as u32).to_be_bytes()[..], &[0; FRAME_BYTES]].concat();
+
+        for first_bytes in [1, 100, 2000, 4096] {
+            let mut input = InputBuffer::default();
+            let mut moved_bytes = 0;
+            let (first, rest) = frame.split_at(first_bytes);
+            for part in std::iter::once(first).chain(rest.chunks(4096)) {
+                let (len, capacity) = (input.len(), input.bytes.capacity());
+                input.add(part);
+                moved_bytes += len * usize::from(input.bytes.capacity() > capacity);
+            }
+            assert!(
+                moved_bytes < FRAME_BYTES / 4,
+                "{first_bytes}: {moved_bytes}"
+            );
+        }
     }
 }

@@ -182,14 +182,22 @@ impl ShardBudgets {
 
     /// Measuring the process takes system calls, so a shard does it only if much may have changed.
     #[inline]
-    pub(crate) fn is_report_due(&self, own: ShardMemory, now_ms: u64) -> bool {
-        let changed_bytes = own.buffer_bytes.abs_diff(self.reported.buffer_bytes)
-            + own.watch_bytes.abs_diff(self.reported.watch_bytes)
+    pub(crate) fn has_grant_expired(
+        &self,
+        buffer_bytes: u64,
+        watch_bytes: u64,
+        now_ms: u64,
+    ) -> bool {
+        let changed_bytes = buffer_bytes.abs_diff(self.reported.buffer_bytes)
+            + watch_bytes.abs_diff(self.reported.watch_bytes)
             + self.used_elsewhere().abs_diff(self.reported_elsewhere)
             + self.applied_bytes;
-        let has_expired = now_ms >= self.grant.until_ms
-            || changed_bytes >= self.grant.step_bytes.max(SMALL_SHARE);
-        has_expired && (own.connections > 0 || own != self.reported)
+        now_ms >= self.grant.until_ms || changed_bytes >= self.grant.step_bytes.max(SMALL_SHARE)
+    }
+
+    /// A shard without connections has nothing to report once the pool knows that.
+    pub(crate) fn needs_grant(&self, own: ShardMemory) -> bool {
+        own.connections > 0 || own != self.reported
     }
 
     /// Measures the process, and renews this shard's grant.

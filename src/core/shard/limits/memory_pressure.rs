@@ -20,18 +20,28 @@ impl Shard {
     /// Reports to the pool if that is due, and closes the connections that it selects.
     #[inline]
     pub(crate) fn check_memory(&mut self) {
+        let buffer_bytes = self.cx.conns.usage().buffer_bytes();
+        let watch_bytes = self.watches().open_memory_bytes() as u64;
+        let budgets = &self.cx.budgets;
+        if budgets.has_grant_expired(buffer_bytes, watch_bytes, self.cx.now_ms) {
+            self.renew_grant(buffer_bytes, watch_bytes);
+        }
+    }
+
+    #[inline(never)]
+    fn renew_grant(&mut self, buffer_bytes: u64, watch_bytes: u64) {
         let usage = self.cx.conns.usage();
         let own = ShardMemory {
-            buffer_bytes: usage.buffer_bytes(),
+            buffer_bytes,
             // The smallest write makes the sequencer copy a connection's identities.
             promised_bytes: usage.promised_bytes + usage.identity_bytes,
-            watch_bytes: self.watches().open_memory_bytes() as u64,
+            watch_bytes,
             is_freeing_watches: self.watches().is_freeing(),
             connections: self.cx.conns.count() as u64,
             has_overdue_request: self.cx.budgets.waiters.has_overdue(self.cx.now_ms),
             oldest_frame_ms: self.cx.budgets.waiters.oldest_frame_ms(self.cx.now_ms),
         };
-        if !self.cx.budgets.is_report_due(own, self.cx.now_ms) {
+        if !self.cx.budgets.needs_grant(own) {
             return;
         }
 

@@ -21,6 +21,9 @@ pub struct LatencyMeter {
     /// that have any.
     prompt: [u32; Operation::ALL.len()],
     prompt_operations: u32,
+    /// The last responses of this loop iteration that were not immediate. Requests that arrive
+    /// together and complete together share their latency.
+    late: LateResponses,
     /// Write latencies, indexed by stage.
     stages: [LatencyHistogram; WriteStage::ALL.len()],
     /// The queue time of the last writes of the batch being applied, and their number. Writes that
@@ -29,6 +32,13 @@ pub struct LatencyMeter {
     /// Writes completed in the batch being applied, and in all batches of this loop iteration.
     in_batch: u32,
     in_iteration: u32,
+}
+
+#[derive(Clone, Copy, Default, Debug)]
+struct LateResponses {
+    op: i32,
+    latency_us: u64,
+    count: u64,
 }
 
 impl LatencyMeter {
@@ -43,6 +53,28 @@ impl LatencyMeter {
     /// Records a response with the given latency.
     pub fn late(&mut self, op: i32, latency_us: u64) {
         self.times[Operation::of(op) as usize].record(latency_us);
+    }
+
+    /// Like [`LatencyMeter::late`], but the response may be recorded only by
+    /// [`LatencyMeter::sent`].
+    #[inline]
+    pub(crate) fn count_late(&mut self, op: i32, latency_us: u64) {
+        if (self.late.op, self.late.latency_us) != (op, latency_us) {
+            self.record_late();
+        }
+        self.late = LateResponses {
+            op,
+            latency_us,
+            count: self.late.count + 1,
+        };
+    }
+
+    #[inline]
+    fn record_late(&mut self) {
+        if self.late.count > 0 {
+            let late = std::mem::take(&mut self.late);
+            self.times[Operation::of(late.op) as usize].record_n(late.latency_us, late.count);
+        }
     }
 
     /// Records a completed write that waited `queue_us` to enter a batch.
@@ -87,6 +119,7 @@ impl LatencyMeter {
     /// Records that the responses of a loop iteration lasting `iteration_us` have been sent.
     #[inline]
     pub fn sent(&mut self, iteration_us: u64) {
+        self.record_late();
         if self.in_iteration > 0 {
             self.stages[WriteStage::Send as usize].record_n(
                 iteration_us,
@@ -105,7 +138,7 @@ impl LatencyMeter {
 
     /// Returns whether [`LatencyMeter::sent`] has anything to record.
     pub fn has_unsent(&self) -> bool {
-        self.prompt_operations != 0 || self.in_iteration > 0
+        self.prompt_operations != 0 || self.in_iteration > 0 || self.late.count > 0
     }
 
     /// Returns the latencies, indexed by operation.
@@ -160,5 +193,22 @@ mod tests {
             [12, 60, 100, 2, 40]
         );
         assert!(meter.stages().iter().all(|times| times.count() == 2) && !meter.has_unsent());
+    }
+
+    #[test]
+    fn every_late_response_keeps_its_operation_and_latency() {
+        let mut meter = LatencyMeter::default();
+        let (set, create) = (opcode::SET_DATA, opcode::CREATE);
+        for (op, latency_us) in [(set, 5), (set, 5), (create, 5), (set, 5), (set, 7)] {
+            meter.count_late(op, latency_us);
+        }
+        assert!(meter.has_unsent());
+        meter.sent(1);
+
+        let totals = [Operation::SetData, Operation::Create].map(|operation| {
+            let times = &meter.times()[operation as usize];
+            (times.count(), times.sum_us())
+        });
+        assert_eq!((totals, meter.has_unsent()), ([(4, 22), (1, 5)], false));
     }
 }

@@ -279,6 +279,6 @@ impl ShardMetrics {
         conn_stats.last_latency_ms = latency_us / 1000;
         conn_stats.answers.late(latency_us / 1000);
         self.stats.answers.late(latency_us / 1000);
-        self.meter.late(op, latency_us);
+        self.meter.count_late(op, latency_us);
     }
 }

@@ -266,8 +266,7 @@ fn first_string(body: &[u8]) -> &str {
         .get(..i32::from_be_bytes(*len).max(0) as usize)
         .unwrap_or_default();
     // The body of setWatches does not start with a path.
-    std::str::from_utf8(path)
-        .ok()
+    falconer_wire::text::of(path)
         .filter(|path| path.starts_with('/'))
         .unwrap_or_default()
 }

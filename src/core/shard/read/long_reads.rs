@@ -6,7 +6,7 @@
 //! order is that of fair queuing: a read passes costlier ones of other connections, but only a
 //! bounded amount of later work passes it.
 
-use super::reads::{ChildListCache, ReadContext};
+use super::reads::{ReadCache, ReadContext};
 use crate::acl::identities::Identities;
 use crate::conn_id::ConnId;
 use crate::cost;
@@ -48,7 +48,7 @@ impl LongRead {
         };
         // Throwaway tables: the shard has already set the real watch.
         let mut watches = Watches::new([0; 16]);
-        let mut cache = ChildListCache::default();
+        let mut cache = ReadCache::default();
         let ids = Identities::new(self.ids);
         let context = ReadContext::new(&self.config, &self.view, &mut watches, &mut cache, &ids);
         let mut reads = ReadContext {
@@ -135,6 +135,10 @@ impl LongReads {
                 work,
             },
         );
+    }
+
+    pub(crate) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
     }
 
     /// Starts the next read, unless one is in flight.

@@ -10,9 +10,10 @@ use crate::conn_id::ConnId;
 use crate::cost;
 use crate::keeper::{KeeperProfile, VirtualNode};
 use crate::shard::ShardConfig;
+use crate::shard::connection::conn::SPARE_BYTES_MAX;
 use crate::shard::limits::bounds::ShardLimits;
 use crate::shard::monitoring::audit::DeniedReads;
-use crate::tree::{AclId, NodeRef, TreeView, path};
+use crate::tree::{AclId, NodeHints, NodeRef, TreeView, path};
 use crate::watch::{WatchKind, WatcherType, Watches, watch_bytes};
 use falconer_wire::code::Code;
 use falconer_wire::jute;
@@ -32,7 +33,7 @@ const RESTORED_WATCHES_FACTOR: usize = 2;
 pub struct ReadContext<'a> {
     pub state: &'a TreeView,
     pub watches: &'a mut Watches,
-    pub listed: &'a mut ChildListCache,
+    pub listed: &'a mut ReadCache,
     pub auth: &'a AuthConfig,
     /// A request that would exceed these watch limits is rejected with SYSTEMERROR.
     pub bounds: &'a ShardLimits,
@@ -51,9 +52,16 @@ pub struct ReadContext<'a> {
     pub membership: &'a str,
 }
 
+/// What a shard keeps from one read for the next ones.
+#[derive(Default)]
+pub struct ReadCache {
+    children: ChildListCache,
+    pub(crate) hints: NodeHints,
+}
+
 /// Caches the last long child list, because all watchers of a changed node request the same list.
 #[derive(Default)]
-pub struct ChildListCache {
+struct ChildListCache {
     path: String,
     /// The zxid of the last change to the children, which identifies the list.
     pzxid: i64,
@@ -111,7 +119,7 @@ impl<'a> ReadContext<'a> {
         config: &'a ShardConfig,
         state: &'a TreeView,
         watches: &'a mut Watches,
-        listed: &'a mut ChildListCache,
+        listed: &'a mut ReadCache,
         ids: &'a Identities,
     ) -> Self {
         let ShardConfig {
@@ -325,14 +333,15 @@ impl<'a> ReadContext<'a> {
 
     /// Looks up the node that a read names. As in ZooKeeper, the empty path also means the root.
     fn find(&self, path: &str) -> Option<NodeRef<'_>> {
-        self.state
-            .find(if path.is_empty() { path::ROOT } else { path })
+        let path = if path.is_empty() { path::ROOT } else { path };
+        self.listed.hints.find(self.state, path)
     }
 
     pub(crate) fn may_read(&self, node: NodeRef<'_>) -> bool {
         node.acl_id() == AclId::OPEN || self.permits(self.state.acl(node.acl_id()), perm::READ)
     }
 
+    #[inline]
     pub(crate) fn readable(&self, path: &str) -> Result<NodeRef<'_>, Code> {
         let node = self.find(path).ok_or(Code::NO_NODE)?;
         if self.may_read(node) {
@@ -422,9 +431,9 @@ impl<'a> ReadContext<'a> {
         let node = self.readable(path)?;
         let mark = out.len();
         let stat = node.stat();
-        if self.listed.matches(path, stat.pzxid) {
-            reserve_for_record(out, self.listed.names.len());
-            out.extend_from_slice(&self.listed.names);
+        if self.listed.children.matches(path, stat.pzxid) {
+            reserve_for_record(out, self.listed.children.names.len());
+            out.extend_from_slice(&self.listed.children.names);
         } else {
             self.add_work(stat.num_children as u64 * cost::NAME);
             if self.work_max == u64::MAX {
@@ -438,7 +447,7 @@ impl<'a> ReadContext<'a> {
             node.encode_children(out, mark + bytes_max);
             self.check_size(out.len() - mark)?;
             if CACHED_LIST_BYTES.contains(&(out.len() - mark)) {
-                self.listed.replace(path, stat.pzxid, &out[mark..]);
+                self.listed.children.replace(path, stat.pzxid, &out[mark..]);
             }
         }
         if with_stat {
@@ -699,8 +708,8 @@ impl<'a> ReadContext<'a> {
 /// double, which copies the record again.
 #[inline]
 fn reserve_for_record(out: &mut Vec<u8>, record_bytes: usize) {
-    if record_bytes > SMALL_SHARE as usize {
-        out.reserve(record_bytes + SMALL_SHARE as usize);
+    if record_bytes > SPARE_BYTES_MAX {
+        out.reserve(record_bytes + (record_bytes / 8).min(SMALL_SHARE as usize));
     }
 }
 
@@ -741,7 +750,7 @@ mod tests {
             },
             ..Default::default()
         };
-        let mut cache = ChildListCache::default();
+        let mut cache = ReadCache::default();
         let mut reads = ReadContext::new(&config, &state, &mut watches, &mut cache, &ids);
         let mut err = |request: Request<'_>| {
             let mut body = Vec::new();

@@ -247,6 +247,13 @@ impl LocalReads<'_> {
         } else if !self.delivery.try_catch_up(self.cx, conn) {
             return;
         }
+        if conn.is_held_next() {
+            self.serve_held_in_order(conn);
+        }
+    }
+
+    #[inline(never)]
+    fn serve_held_in_order(&mut self, conn: &mut ClientConn) {
         let limit = self.cx.config.bounds.output_bytes_max;
         let mut frame = Vec::new();
         loop {
@@ -278,7 +285,7 @@ impl Shard {
     /// Takes the next long read to run. Call at the end of every loop iteration and pass the result
     /// to [`Shard::long_reply`].
     pub fn next_long_read(&mut self) -> Option<LongRead> {
-        if self.cx.has_memory_for_long_read() {
+        if self.cx.long_reads.has_waiting() && self.cx.has_memory_for_long_read() {
             self.cx
                 .long_reads
                 .start_next(&self.cx.config, &self.cx.keeper, &self.cx.conns)
@@ -332,7 +339,7 @@ impl ShardContext {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn record_read(
         &mut self,
         conn: &mut ClientConn,

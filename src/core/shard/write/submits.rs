@@ -7,7 +7,7 @@ use crate::prepare::lookups::ShardLookups;
 use crate::shard::connection::conn::{ClientConn, ConnPhase};
 use crate::shard::limits::large_requests::LARGE_BYTES;
 use crate::tree::TreeView;
-use falconer_wire::limits::SUBMITS_BYTES_MAX;
+use falconer_wire::limits::{SUBMIT_COPIED_BYTES_MAX, SUBMITS_BYTES_MAX};
 use falconer_wire::request::{Request, opcode};
 use falconer_wire::response;
 use falconer_wire::txn::Origin;
@@ -29,7 +29,7 @@ struct StagedWrite {
 /// Encoded [`ToSequencer`] records that are not yet in the ring.
 #[derive(Default)]
 pub(crate) struct SubmitQueue {
-    /// Buffers that precede `records`. A large write has its own, so that the ring can take it
+    /// Buffers that precede `records`. A long write has its own, so that the ring can take it
     /// without a copy.
     earlier: VecDeque<Vec<u8>>,
     records: Vec<u8>,
@@ -54,8 +54,27 @@ impl SubmitQueue {
     /// While the queue is full, the shard executes no request.
     #[inline]
     pub(crate) fn is_full(&self) -> bool {
-        self.records.len() >= SUBMITS_BYTES_MAX
-            || self.earlier.back().is_some_and(|large| !large.is_empty())
+        let mut bytes = self.records.len();
+        if !self.earlier.is_empty() {
+            bytes += self.earlier_bytes();
+        }
+        bytes >= SUBMITS_BYTES_MAX
+    }
+
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.records.is_empty() && (self.earlier.is_empty() || self.earlier_bytes() == 0)
+    }
+
+    #[inline(never)]
+    fn earlier_bytes(&self) -> usize {
+        self.earlier.iter().map(Vec::len).sum()
+    }
+
+    /// Makes the next record start a new buffer.
+    #[cold]
+    fn end_buffer(&mut self) {
+        self.earlier.push_back(std::mem::take(&mut self.records));
     }
 
     /// Copies the next part of the connection's next write, unless it is complete or another write
@@ -167,10 +186,18 @@ impl SubmitQueue {
                 ..request
             });
         }
+
+        let has_own_buffer = body.len() > SUBMIT_COPIED_BYTES_MAX;
+        if has_own_buffer {
+            self.end_buffer();
+        }
         if self.lookups.is_empty() {
-            self.push(ToSequencer::Submit(request));
+            request.encode_from(0, &mut self.records);
         } else {
             self.push_with_lookups(&request);
+        }
+        if has_own_buffer {
+            self.end_buffer();
         }
         ids.map_or(0, <[u8]>::len)
     }
@@ -196,8 +223,8 @@ impl SubmitQueue {
         // The connection has executed no other request since staging began, so its identities are
         // the same.
         record[..body_start].copy_from_slice(&prefix);
-        self.earlier
-            .extend([std::mem::take(&mut self.records), record]);
+        self.end_buffer();
+        self.earlier.push_back(record);
         request.ids.map_or(0, <[u8]>::len)
     }
 }
@@ -248,6 +275,10 @@ impl CompletionQueue {
         if self.resumable.last() != Some(&conn) {
             self.resumable.push(conn);
         }
+    }
+
+    pub(crate) fn has_resumable(&self) -> bool {
+        !self.resumable.is_empty()
     }
 
     /// Takes the connections to resume, and the responses to send after that.
@@ -305,5 +336,27 @@ mod tests {
             [1, 2].map(|session| ToSequencer::Touch { session })
         );
         assert!(write.body == body && write.ids == Some(writer.ids.encoded()) && !queue.is_full());
+    }
+
+    #[test]
+    fn long_writes_get_their_own_buffers_and_count_towards_the_limit() {
+        let mut conn = ClientConn::new(ConnId::new(0, 0), ([127, 0, 0, 1], 1).into(), [0; 16], 0);
+        let mut queue = SubmitQueue::default();
+        let body = vec![7; SUBMITS_BYTES_MAX / 4];
+        for session in 0..4 {
+            assert!(!queue.is_full());
+            queue.push(ToSequencer::Touch { session });
+            queue.push_request(&mut conn, opcode::SET_DATA, &body);
+        }
+        assert!(queue.is_full());
+
+        for session in 0..4 {
+            let [touch, write] = [(); 2].map(|()| std::mem::take(queue.records()));
+            let (touch, _) = next_record(&touch).unwrap();
+            assert_eq!(ToSequencer::decode(touch), ToSequencer::Touch { session });
+            let (write, rest) = next_record(&write).unwrap();
+            assert!(write.ends_with(&body) && rest.is_empty());
+        }
+        assert!(queue.is_empty());
     }
 }

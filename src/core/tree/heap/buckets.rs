@@ -90,6 +90,19 @@ impl Bucket {
         self.slots[at].load(Relaxed)
     }
 
+    /// Returns the first `len` slots.
+    #[inline]
+    pub(in crate::tree) fn slots(&self, len: usize) -> impl Iterator<Item = u64> {
+        self.slots[..len].iter().map(|slot| slot.load(Relaxed))
+    }
+
+    #[inline]
+    pub(in crate::tree) fn prefetch(&self) {
+        let start: *const u8 = std::ptr::from_ref(self).cast();
+        prefetch::line(start);
+        prefetch::line(start.wrapping_add(BUCKET_BYTES / 2));
+    }
+
     #[inline]
     fn changed_in(&self) -> u64 {
         self.head.load(Acquire) >> LEN_BITS
@@ -139,11 +152,20 @@ impl BucketTable {
         })
     }
 
+    /// Returns the bucket that the writer changes. Only [`BucketTable::read`] may read it.
+    #[inline(always)]
+    pub(in crate::tree) fn current(&self, number: u32) -> &Bucket {
+        self.current.get(number)
+    }
+
+    /// Prefetches the newest copy of a bucket that has changed since `version`.
     #[inline]
-    pub(in crate::tree) fn prefetch(&self, number: u32) {
-        let start: *const u8 = std::ptr::from_ref(self.current.get(number)).cast();
-        prefetch::line(start);
-        prefetch::line(start.wrapping_add(BUCKET_BYTES / 2));
+    pub(in crate::tree) fn prefetch_copy(&self, bucket: &Bucket, version: u64) {
+        if bucket.changed_in() > version {
+            let place = bucket.older.load(Acquire) as u32;
+            self.copies.get(place).prefetch();
+            prefetch::line(std::ptr::from_ref(self.serials.get(place)).cast());
+        }
     }
 
     /// Returns what `read` makes of the bucket as it was in `version`, which the caller holds.
@@ -152,11 +174,10 @@ impl BucketTable {
     #[inline(always)]
     pub(in crate::tree) fn read<T>(
         &self,
-        number: u32,
+        bucket: &Bucket,
         version: u64,
         read: impl Fn(&Bucket) -> T,
     ) -> T {
-        let bucket = self.current.get(number);
         let result = read(bucket);
 
         // The writer raises the version before it changes a slot. If `read` saw a change, this sees
@@ -405,7 +426,9 @@ mod loom_tests {
             let prepared = before(&mut writer);
 
             let reader = loom::thread::spawn(move || {
-                table.read(0, 1, |bucket| [bucket.slot(0), bucket.slot(1)])
+                table.read(table.current(0), 1, |bucket| {
+                    [bucket.slot(0), bucket.slot(1)]
+                })
             });
             during(&mut writer, prepared);
 

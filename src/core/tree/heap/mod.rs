@@ -40,6 +40,7 @@ use chunks::{ChunkAllocator, SPARE_CHUNKS};
 use falconer_wire::prefetch;
 use memory::{HeapRegion, LargeObject};
 use std::marker::PhantomData;
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::ptr::slice_from_raw_parts_mut;
 use std::sync::Arc;
@@ -263,8 +264,17 @@ pub(super) fn bytes_mut(words: &mut [u64]) -> &mut [u8] {
 #[derive(Clone)]
 pub(super) struct HeapReader {
     base: *mut u64,
+    /// `None` for the version being built.
+    number: Option<NonZeroU64>,
     /// Keeps the version's objects and the mapping alive.
     _version: VersionRef<Arc<HeapRegion>>,
+}
+
+/// Tells a published version from all others, including those of other heaps.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct VersionId {
+    heap: usize,
+    number: NonZeroU64,
 }
 
 // SAFETY: the objects that a published version reaches are immutable, and `_version` keeps the
@@ -274,6 +284,13 @@ unsafe impl Send for HeapReader {}
 unsafe impl Sync for HeapReader {}
 
 impl HeapReader {
+    /// Returns `None` for the version being built, which changes.
+    #[inline]
+    pub(super) fn version(&self) -> Option<VersionId> {
+        let heap = self.base.addr();
+        self.number.map(|number| VersionId { heap, number })
+    }
+
     #[inline]
     pub(super) fn mem(&self) -> HeapRef<'_> {
         HeapRef {
@@ -351,6 +368,7 @@ impl Heap {
     pub(super) unsafe fn own_reader(&self) -> HeapReader {
         HeapReader {
             base: self.region.base,
+            number: None,
             _version: VersionRef::new(self.region.clone()),
         }
     }
@@ -666,6 +684,7 @@ impl Heap {
         let retired = self.versions.retired_count();
         let reader = HeapReader {
             base: self.region.base,
+            number: NonZeroU64::new(self.building),
             _version: self.versions.publish(self.building, self.region.clone()),
         };
         self.building += 1;

@@ -83,34 +83,37 @@ impl Ensemble {
 
     /// Whether the voters that satisfy `has` form a quorum.
     pub fn is_quorum(&self, mut has: impl FnMut(u16) -> bool) -> bool {
+        self.is_quorum_by_index(|index| has(self.voters[index].server))
+    }
+
+    fn is_quorum_by_index(&self, mut has: impl FnMut(usize) -> bool) -> bool {
         let mut won = 0;
         for (group, all) in &self.groups {
-            let members = self.voters.iter().filter(|v| v.group == *group);
-            let weight: u64 = members.filter(|v| has(v.server)).map(|v| v.weight).sum();
+            let mut weight = 0;
+            for (index, voter) in self.voters.iter().enumerate() {
+                if voter.group == *group && has(index) {
+                    weight += voter.weight;
+                }
+            }
             won += usize::from(2 * weight > *all);
         }
         2 * won > self.groups.len()
     }
 
     /// Returns the highest value that a quorum has reached, or the default if there is none.
-    pub fn reached<T: Ord + Copy + Default>(&self, mut value: impl FnMut(u16) -> T) -> T {
-        let values: SmallVec<[(u16, T); 7]> = self
-            .voters
-            .iter()
-            .map(|v| (v.server, value(v.server)))
-            .collect();
-        let of = |server| {
-            values
-                .iter()
-                .find(|(s, _)| *s == server)
-                .map_or(T::default(), |(_, v)| *v)
-        };
-        values
-            .iter()
-            .map(|(_, v)| *v)
-            .filter(|v| self.is_quorum(|server| of(server) >= *v))
-            .max()
-            .unwrap_or_default()
+    pub fn reached<T: Ord + Copy + Default>(&self, value: impl FnMut(u16) -> T) -> T {
+        let values: SmallVec<[T; 7]> = self.voters().map(value).collect();
+        let values = values.as_slice();
+
+        let mut highest = None;
+        for &candidate in values {
+            if Some(candidate) > highest
+                && self.is_quorum_by_index(|index| values[index] >= candidate)
+            {
+                highest = Some(candidate);
+            }
+        }
+        highest.unwrap_or_default()
     }
 }
 

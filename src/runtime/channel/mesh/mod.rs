@@ -11,6 +11,7 @@
 //! The rings never grow or block: the producer keeps whatever does not fit.
 
 use crate::channel::atomic::{AtomicU32, AtomicU64, Ordering, Padded, UnsafeCell, fence};
+use falconer_wire::limits::SUBMIT_COPIED_BYTES_MAX;
 use falconer_wire::prefetch;
 use std::collections::VecDeque;
 use std::mem::MaybeUninit;
@@ -18,7 +19,8 @@ use std::sync::{Arc, Mutex};
 
 /// Marker in place of a length: continue at the start of the ring.
 const WRAP: u32 = u32::MAX;
-/// Marker in place of a length: the record is too large for the ring and is in the side queue.
+/// Marker in place of a length: the record is in the side queue, because it is too large for the
+/// ring or not worth copying.
 const LARGE: u32 = u32::MAX - 1;
 /// Size of a record's length prefix.
 const LEN_BYTES: usize = 4;
@@ -221,16 +223,20 @@ impl ByteProducer {
                 .expect("whole records");
             let record = &rest[..u32::from_le_bytes(*len) as usize];
             let end = used + LEN_BYTES + record.len();
-            let is_pushed = if record.len() <= self.ring.capacity / 4 {
-                self.push(record)
-            } else {
-                self.push_large(|| {
-                    if end - used == records.len() {
+            let is_whole_buffer = end - used == records.len();
+            let is_pushed = if record.len() > self.ring.capacity / 4 {
+                self.push_large(LARGE_BYTES_MAX, || {
+                    if is_whole_buffer {
                         std::mem::take(records)
                     } else {
                         records[used..end].to_vec()
                     }
                 })
+            } else if is_whole_buffer && record.len() > SUBMIT_COPIED_BYTES_MAX {
+                // No more of these wait than would fit in the ring.
+                self.push_large(self.ring.capacity, || std::mem::take(records))
+            } else {
+                self.push(record)
             };
             if !is_pushed {
                 break;
@@ -280,8 +286,9 @@ impl ByteProducer {
     }
 
     /// Puts a large record in the side queue, and a marker in the ring to preserve its order.
-    fn push_large(&mut self, record: impl FnOnce() -> Vec<u8>) -> bool {
-        if self.ring.large.lock().expect("lock poisoned").bytes >= LARGE_BYTES_MAX {
+    /// Returns false if that queue holds `bytes_max`, or the ring is full.
+    fn push_large(&mut self, bytes_max: usize, record: impl FnOnce() -> Vec<u8>) -> bool {
+        if self.ring.large.lock().expect("lock poisoned").bytes >= bytes_max {
             return false;
         }
         let Some(at) = self.reserve(footprint(0)) else {

@@ -57,6 +57,23 @@ mod plain {
     }
 
     #[test]
+    fn long_records_are_moved_until_they_would_fill_the_ring() {
+        let payload = vec![7; 2 * SUBMIT_COPIED_BYTES_MAX];
+        let (mut producer, mut consumer) = byte_ring(8 * payload.len());
+        let mut buffers = vec![record(&payload); 9];
+        let first = buffers[0][LEN_BYTES..].as_ptr();
+
+        let pushed: usize = buffers.iter_mut().map(|one| producer.push_all(one)).sum();
+        assert_eq!(pushed, 8);
+
+        consumer.drain(1, |bytes| {
+            assert!(bytes == payload && bytes.as_ptr() == first);
+            true
+        });
+        assert_eq!(producer.push_all(&mut buffers[8]), 1);
+    }
+
+    #[test]
     fn stopping_a_drain_consumes_the_current_record() {
         let (mut producer, mut consumer) = byte_ring(64);
         producer.push_all(&mut [record(b"a"), record(b"b")].concat());

@@ -4,12 +4,12 @@
 
 use super::PipelineDriver;
 use crate::channel::mesh::{Broadcast, SlotProducer};
-use crate::control::CoreHandle;
+use crate::control::{CoreHandle, Uptime};
 use crate::ring::IoRing;
 use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::message::FromSequencer;
 use falconer_core::handoff::wake::BatchProbes;
-use falconer_core::pipeline::{ClockReading, ShardMessage};
+use falconer_core::pipeline::ShardMessage;
 use falconer_wire::limits::COMMIT_RING_SLOTS;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -55,7 +55,14 @@ impl ResponseLanes {
 
 impl PipelineDriver {
     /// Moves pending batches and responses into the cores' rings until one is full.
+    #[inline]
     pub(super) fn publish_to_cores(&mut self, ring: &mut IoRing) {
+        if self.pipeline.next_shard_message().is_some() {
+            self.publish_shard_messages(ring);
+        }
+    }
+
+    fn publish_shard_messages(&mut self, ring: &mut IoRing) {
         while let Some(message) = self.pipeline.next_shard_message().cloned() {
             let taken = match message {
                 ShardMessage::Answer { shard, message } => self.lanes.push(shard.into(), message),
@@ -127,7 +134,7 @@ impl PipelineDriver {
     }
 
     /// Wakes the cores that have unapplied batches, if those must not wait for their next tick.
-    pub(super) fn wake_lagging(&mut self, ring: &mut IoRing, now: ClockReading) {
+    pub(super) fn wake_lagging(&mut self, ring: &mut IoRing, now: Uptime) {
         if !self.catch_up.poll(self.commits.held(), now.ms) {
             return;
         }
@@ -140,6 +147,10 @@ impl PipelineDriver {
 
     /// Returns the buffers of batches that every core has applied to the sequencer.
     pub(super) fn reclaim(&mut self) {
+        if self.commits.held() == 0 && self.retired.is_empty() {
+            return;
+        }
+
         let PipelineDriver {
             commits,
             retired,

@@ -120,7 +120,7 @@ impl LogWriter {
         &mut self,
         ring: &mut IoRing,
     ) -> Option<(LogWriteId, Result<(), Errno>)> {
-        loop {
+        while self.pending > 0 {
             let written = ring.next_written()?;
             if written.errno != 0 && !self.error.is_some_and(Errno::is_failure) {
                 self.error = Some(Errno(written.errno));
@@ -137,6 +137,7 @@ impl LogWriter {
                 ));
             }
         }
+        None
     }
 }
 

@@ -13,6 +13,7 @@ use crate::channel::commit_ring::CommitProducer;
 use crate::channel::mesh::{ByteConsumer, SlotProducer};
 use crate::control::{
     CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, PipelineMessage, ServerShared,
+    Uptime,
 };
 use crate::lifecycle::{LifecycleEvent, die, restart};
 use crate::os::files::FileDisk;
@@ -198,10 +199,10 @@ impl PipelineDriver {
     // ---- the two halves of a loop iteration
 
     /// Handles completed log writes and publishes what they commit. Runs first in an iteration.
-    pub(crate) fn complete_writes(&mut self, ring: &mut IoRing, now: ClockReading) {
+    pub(crate) fn complete_writes(&mut self, ring: &mut IoRing, now: Uptime) {
         while let Some((op, result)) = self.log_writer.next_completion(ring) {
             self.due_ms = 0;
-            self.on_written(op, result, now);
+            self.on_written(op, result, now.with_wall_clock());
             self.apply_effects(ring);
         }
         self.publish_to_cores(ring);
@@ -209,9 +210,10 @@ impl PipelineDriver {
 
     /// Orders the submitted requests and starts the next log write. Runs after this core has read
     /// its clients' requests.
-    pub(crate) fn order(&mut self, ring: &mut IoRing, now: ClockReading) {
+    pub(crate) fn order(&mut self, ring: &mut IoRing, now: Uptime) {
         self.reclaim();
         if self.has_work(now) {
+            let now = now.with_wall_clock();
             self.run_pipeline(ring, now);
             self.due_ms = self.pipeline.deadline_ms(now, OVERDUE_MS);
         }
@@ -219,7 +221,7 @@ impl PipelineDriver {
     }
 
     /// Returns false in an iteration that only serves reads or completes sends.
-    fn has_work(&self, now: ClockReading) -> bool {
+    fn has_work(&self, now: Uptime) -> bool {
         let has_link_work = |peers: &PeerLinkDriver| peers.is_tick_due(now.ms);
         now.ms >= self.due_ms
             || self.must_retry()
@@ -300,7 +302,7 @@ impl PipelineDriver {
 
     fn write(&mut self, ring: &mut IoRing, write: LogWrite) {
         let op = write.op;
-        self.write_timer.on_started(op, self.server.now().ms);
+        self.write_timer.on_started(op, self.server.uptime().ms);
         self.disk.set_deferrable(self.pipeline.deferrable_writes());
 
         let is_worth_a_worker = self.pipeline.is_using_apply_stage()
@@ -400,7 +402,10 @@ impl PipelineDriver {
             version: promise.version,
         });
         peers.enforce_admission(&self.pipeline.sequencer().replication_view(has_history));
-        peers.set_link_timeout(self.pipeline.sequencer().link_timeout_ms());
+        // Links time out only when the time advances.
+        if peers.last_tick_ms() < now.ms {
+            peers.set_link_timeout(self.pipeline.sequencer().link_timeout_ms());
+        }
         peers.set_under_load(self.pipeline.is_using_apply_stage());
         peers.tick(ring, now.ms);
         for query in peers.take_queries() {
@@ -552,23 +557,21 @@ impl PipelineDriver {
     }
 
     /// Returns how long this core may sleep, in ms.
-    pub(crate) fn idle_ms(&self, now: ClockReading) -> u64 {
+    pub(crate) fn idle_ms(&self, now: Uptime) -> u64 {
         if self.must_retry() {
             return RETRY_MS;
         }
         let links_ms = self
             .peers
             .as_ref()
-            .map(|peers| peers.deadline_ms().max(now.ms + 1));
-        let first_ms = [links_ms, self.catch_up.deadline_ms()]
-            .into_iter()
-            .flatten()
-            .fold(self.due_ms, u64::min);
+            .map_or(u64::MAX, |peers| peers.deadline_ms().max(now.ms + 1));
+        let catch_up_ms = self.catch_up.deadline_ms().unwrap_or(u64::MAX);
+        let first_ms = self.due_ms.min(links_ms).min(catch_up_ms);
         first_ms.saturating_sub(now.ms)
     }
 
     /// Returns the time until the batch that waits for more writes is due.
-    pub(crate) fn commit_window_left(&self, now: ClockReading) -> Option<Duration> {
+    pub(crate) fn commit_window_left(&self, now: Uptime) -> Option<Duration> {
         self.pipeline
             .commit_window_end_us()
             .map(|end_us| Duration::from_micros(end_us.saturating_sub(now.us)))

@@ -312,6 +312,12 @@ impl ClientSockets {
 
     // ---- once per loop iteration
 
+    /// Returns whether [`ClientSockets::end_iteration`] and [`ClientSockets::take_closed`] have
+    /// anything to do.
+    pub(super) fn has_deferred_work(&self) -> bool {
+        !self.ended.is_empty() || !self.rearm.is_empty() || !self.gone.is_empty()
+    }
+
     /// Closes the connections whose clients have closed their side, and rearms receives. Call after
     /// the iteration's requests are executed and its receive buffers are returned.
     pub(super) fn end_iteration(&mut self, ring: &mut IoRing) {

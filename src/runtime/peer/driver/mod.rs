@@ -426,13 +426,14 @@ impl PeerLinkDriver {
             0
         };
         self.now_ms = now_ms;
-        self.down_this_iteration.clear();
+        if !self.down_this_iteration.is_empty() {
+            self.down_this_iteration.clear();
+        }
         // These do not allocate while they are empty.
         let mut silent = Vec::new();
         let mut jobs = Vec::new();
         let send_thread = self.send_thread.as_ref().filter(|_| self.is_under_load);
-        for index in self.current.values().copied() {
-            let conn = &mut self.conns[index];
+        for (index, conn) in self.conns.iter_mut().filter(|(_, conn)| conn.open) {
             // A link with unconsumed messages is not being read, so it cannot be silent.
             let is_alive = std::mem::take(&mut conn.received) || conn.unread > 0;
             conn.last_received_ms = if is_alive {
@@ -492,10 +493,11 @@ impl PeerLinkDriver {
             self.announce_secrets();
         }
         let mut rejected = Vec::new();
-        for (&peer, &index) in &self.current {
+        for (_, conn) in self.conns.iter_mut().filter(|(_, conn)| conn.open) {
+            let peer = conn.peer;
             let PeerConn {
                 admission, sealer, ..
-            } = &mut self.conns[index];
+            } = conn;
             if !admission.review(peer, view, || {
                 self.links.is_listed(peer, sealer.lock().tls.as_deref())
             }) {
@@ -576,26 +578,37 @@ impl PeerLinkDriver {
     /// Returns whether [`PeerLinkDriver::tick`] has a send or a receive to start, or a deadline to
     /// handle.
     pub(crate) fn is_tick_due(&self, now_ms: u64) -> bool {
-        let is_ready = |index: &usize| {
-            let conn = &self.conns[*index];
+        self.open_links().any(|conn| {
             let can_send = !conn.sending && !conn.queue.is_empty();
-            can_send || !conn.receiving
-        };
-        self.current.values().any(is_ready) || now_ms >= self.deadline_ms()
+            can_send || !conn.receiving || now_ms >= self.deadline_of(conn)
+        })
     }
 
     /// Returns the time by which [`PeerLinkDriver::tick`] must run again.
     pub fn deadline_ms(&self) -> u64 {
-        let deadlines = self.current.values().map(|index| {
-            let conn = &self.conns[*index];
-            let ping_ms = if conn.sending {
-                u64::MAX
-            } else {
-                conn.last_sent_ms + self.ping_ms
-            };
-            ping_ms.min(conn.last_received_ms + self.silence_ms)
-        });
-        deadlines.min().unwrap_or(u64::MAX)
+        self.open_links().fold(u64::MAX, |first_ms, conn| {
+            first_ms.min(self.deadline_of(conn))
+        })
+    }
+
+    /// Returns when the link is due for a ping, or times out.
+    fn deadline_of(&self, conn: &PeerConn) -> u64 {
+        let ping_ms = if conn.sending {
+            u64::MAX
+        } else {
+            conn.last_sent_ms + self.ping_ms
+        };
+        ping_ms.min(conn.last_received_ms + self.silence_ms)
+    }
+
+    /// Returns the links in `current`. Every loop iteration asks, and that map is slower to walk.
+    fn open_links(&self) -> impl Iterator<Item = &PeerConn> {
+        let conns = self.conns.iter().map(|(_, conn)| conn);
+        conns.filter(|conn| conn.open)
+    }
+
+    pub(crate) fn last_tick_ms(&self) -> u64 {
+        self.now_ms
     }
 
     /// Returns the IP addresses of the connected peers.

@@ -18,6 +18,7 @@ use rustix::buffer::spare_capacity;
 use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{RecvAncillaryBuffer, RecvFlags, SendAncillaryBuffer, SendFlags, SocketFlags};
+use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
@@ -44,7 +45,7 @@ enum EpollReceive {
     /// A multishot receive into the ring's buffers.
     Stream,
     /// A single receive into the caller's buffers.
-    Room(Box<ReceiveBuffers>),
+    Room(ReceiveBuffers),
 }
 
 enum EpollSendData {
@@ -67,7 +68,7 @@ impl EpollSend {
                 rustix::net::send(borrow(socket), &buffer[self.sent..], flags)?
             }
             EpollSendData::Pieces(pieces) => {
-                let mut rest: Vec<IoSlice<'_>> = pieces
+                let mut rest: SmallVec<[IoSlice<'_>; 8]> = pieces
                     .iter()
                     .map(|piece| IoSlice::new(piece.bytes()))
                     .collect();
@@ -265,7 +266,7 @@ impl Epoll {
     }
 
     pub fn link_receive(&mut self, socket: RawFd, token: SocketToken, room: ReceiveBuffers) {
-        self.start_receiving(LINK, socket, token, EpollReceive::Room(Box::new(room)));
+        self.start_receiving(LINK, socket, token, EpollReceive::Room(room));
     }
 
     fn start_receiving(
@@ -347,8 +348,9 @@ impl Epoll {
             Ok(socket) => {
                 assert!(socket.sending.is_none(), "one send at a time per socket");
                 socket.sending = Some(sending);
-                let ended = socket.continue_send();
-                self.ended.extend(ended);
+                if let Some(ended) = socket.continue_send() {
+                    self.ended.push_back(ended);
+                }
             }
             Err(errno) => self
                 .ended
@@ -442,15 +444,20 @@ impl Epoll {
         socket.readable |= socket.hung_up || flags.contains(epoll::EventFlags::IN);
         socket.writable |= flags
             .intersects(epoll::EventFlags::OUT | epoll::EventFlags::HUP | epoll::EventFlags::ERR);
-        let ended = socket.continue_send();
-        self.ended.extend(ended);
+        if let Some(ended) = socket.continue_send() {
+            self.ended.push_back(ended);
+        }
         self.enqueue_read(data);
     }
 
     /// Collects the queued completions, then reads once from each socket in the read queue.
     pub fn reap(&mut self, events: &mut Vec<IoEvent>) -> io::Result<()> {
-        let room = EVENTS_MAX.saturating_sub(events.len());
-        events.extend(self.ended.drain(..self.ended.len().min(room)));
+        while events.len() < EVENTS_MAX
+            && let Some(event) = self.ended.pop_front()
+        {
+            events.push(event);
+        }
+
         let room = EVENTS_MAX.saturating_sub(events.len());
         for _ in 0..self.read_queue.len().min(room) {
             let Some(buffer) = self.free.pop() else { break };
@@ -463,7 +470,9 @@ impl Epoll {
             if !matches!(event, Some(IoEvent::Received { .. })) {
                 self.free.push(buffer);
             }
-            events.extend(event);
+            if let Some(event) = event {
+                events.push(event);
+            }
             self.enqueue_read(data);
         }
         Ok(())
@@ -476,7 +485,7 @@ impl EpollReceive {
             EpollReceive::Stream => IoEvent::ReceiveEnded { token, errno },
             EpollReceive::Room(room) => IoEvent::LinkReceived {
                 token,
-                room: *room,
+                room,
                 bytes,
                 errno,
             },
