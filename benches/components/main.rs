@@ -3,7 +3,6 @@
 //! iterations.
 //!
 //! `cargo bench --bench components` times them with criterion, and `cargo test` runs each once.
-//! `components --run NAME COUNT` runs only one, COUNT times, for benches/instructions.
 
 mod peer_frames;
 mod trees;
@@ -11,7 +10,6 @@ mod turns;
 mod wires;
 
 use criterion::Criterion;
-use std::process::ExitCode;
 
 /// One iteration of a benchmark. The result depends on the work, so that the compiler cannot remove
 /// it.
@@ -44,43 +42,12 @@ const COMPONENTS: [(&str, SetUp); 18] = [
     ("turn/figures-for-operators", turns::figures),
 ];
 
-/// Runs one benchmark `count` times and prints its last result.
-fn run(name: &str, count: u32) -> ExitCode {
-    let Some((_, set_up)) = COMPONENTS.iter().find(|(known, _)| *known == name) else {
-        eprintln!("components: unknown benchmark {name:?}; use --list to see the names");
-        return ExitCode::from(2);
-    };
-    let mut work = set_up();
-    let last = (0..count).fold(0, |_, _| work());
-    println!("{name}: {count} times, {last}");
-    ExitCode::SUCCESS
-}
-
-fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        ["--list"] => {
-            for (name, _) in &COMPONENTS {
-                println!("{name}");
-            }
-            ExitCode::SUCCESS
-        }
-        ["--run", name, count] => match count.parse() {
-            Ok(count) => run(name, count),
-            Err(error) => {
-                eprintln!("components: invalid count {count:?}: {error}");
-                ExitCode::from(2)
-            }
-        },
-        _ => {
-            let mut criterion = Criterion::default().configure_from_args();
-            for (name, set_up) in COMPONENTS {
-                let mut work = set_up();
-                criterion.bench_function(name, |bencher| bencher.iter(&mut work));
-            }
-            peer_frames::measure(&mut criterion);
-            criterion.final_summary();
-            ExitCode::SUCCESS
-        }
+fn main() {
+    let mut criterion = Criterion::default().configure_from_args();
+    for (name, set_up) in COMPONENTS {
+        let mut work = set_up();
+        criterion.bench_function(name, |bencher| bencher.iter(&mut work));
     }
+    peer_frames::measure(&mut criterion);
+    criterion.final_summary();
 }

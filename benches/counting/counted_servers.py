@@ -1,0 +1,86 @@
+"""Runs servers under callgrind, and reads how many instructions their event loops execute."""
+
+import collections
+import contextlib
+import pathlib
+import re
+import subprocess
+import tempfile
+from typing import Any
+
+import callgrind
+import servers
+
+# Instructions by function.
+Profile = collections.Counter[str]
+
+# Callgrind would count each byte that a `rep` instruction moves.
+NO_REP_INSTRUCTIONS = "glibc.cpu.x86_rep_movsb_threshold=0x10000000:glibc.cpu.x86_rep_stosb_threshold=0x10000000"
+SETTINGS = '[threads]\nruntime = "epoll"\npinning = "none"\npipeline = "shared"\n'
+EVENT_LOOP = "event_loop::"
+NAME_NOISE = re.compile(r"::h[0-9a-f]{16}|'\d+$|\.llvm\.\d+|falconer_\w+::")
+
+
+def read_profile(dump: pathlib.Path) -> Profile:
+    """Reads one thread's dump, which has uncompressed names."""
+    profile: Profile = collections.Counter()
+    function, previous = "", ""
+    for line in dump.read_text().splitlines():
+        if line.startswith("fn="):
+            function = NAME_NOISE.sub("", line.removeprefix("fn="))
+        # The line after `calls=` has the cost of the callee, which the dump also lists by itself.
+        elif line[:1].isdigit() and not previous.startswith("calls="):
+            profile[function] += int(line.split()[1])
+        previous = line
+    return profile
+
+
+class CountedServers(contextlib.ExitStack):
+    """One server or an ensemble, with one shard each and with their data in memory."""
+
+    def __init__(self, binary: pathlib.Path, count: int) -> None:
+        super().__init__()
+        directory = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm")))
+        (directory / "settings.toml").write_text(SETTINGS)
+        arguments = ["--profile", str(directory / "settings.toml"), "--shards", "1"]
+        more_settings = "admin.enableServer=false\n"
+
+        if count == 1:
+            self.service: Any = servers.Falconer(directory / "server", binary, arguments, settings=more_settings)
+            self.members: list[Any] = [self.service]
+        else:
+            self.service = servers.falconers(directory, binary, arguments, count, more_settings=more_settings)
+            self.members = self.service.servers
+
+        # /dev/shm may forbid executable files.
+        slow_clock = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory())) / "slow_clock.so"
+        subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", slow_clock, pathlib.Path(__file__).with_name("slow_clock.c")], check=True)
+        for member in self.members:
+            callgrind.wrap(member, "--separate-threads=yes", "--compress-strings=no", "--compress-pos=no")
+            command = ["env", f"LD_PRELOAD={slow_clock}", f"GLIBC_TUNABLES={NO_REP_INSTRUCTIONS}", *member.command()]
+            member.command = command.copy
+
+    def start(self) -> Any:
+        """Returns the server that orders the writes."""
+        self.callback(self.service.stop)
+        self.service.start()
+        return self.service.leader() if len(self.members) > 1 else self.service
+
+    def reset_counts(self) -> None:
+        for member in self.members:
+            callgrind.control(member, "zero")
+
+    def take_counts(self) -> Profile:
+        """Returns the sum over the event loops since `reset_counts`."""
+        total: Profile = collections.Counter()
+        for member in self.members:
+            callgrind.control(member, "dump")
+            for dump in member.directory.glob("counts.*"):
+                profile = read_profile(dump)
+                dump.unlink()
+                if any(EVENT_LOOP in function for function in profile):
+                    total += profile
+
+        if not total:
+            raise RuntimeError("callgrind found no event loop; the binary needs its symbols")
+        return total
