@@ -27,6 +27,11 @@ const SATURATED_PERCENT: f64 = 85.0;
 /// A thread that has work but no core for this percentage of the time is starved.
 const STARVED_PERCENT: f64 = 25.0;
 
+/// A thread with this load would be saturated before a faster disk gained half.
+const NEARLY_SATURATED_PERCENT: f64 = 67.0;
+/// A request waits for at most two log writes. A latency of this many is mostly spent elsewhere.
+const LOG_WRITES_MAX: f64 = 4.0;
+
 /// The kinds of bottleneck.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -186,7 +191,7 @@ impl Report {
             .or_else(|| self.saturated_thread(&threads))
             .or_else(|| self.saturated_cores())
             .or_else(|| self.waiting_thread(&threads))
-            .or_else(|| self.saturated_disk())
+            .or_else(|| self.saturated_log(&threads))
     }
 
     /// Other work is the limit only if a thread of the run went without a core. A busy neighbour on
@@ -344,11 +349,21 @@ impl Report {
         })
     }
 
-    fn saturated_disk(&self) -> Option<Bottleneck> {
+    fn saturated_log(&self, threads: &[ThreadUtilization]) -> Option<Bottleneck> {
         let log = self
             .server_log
             .as_ref()
             .filter(|log| log.busy_percent >= SATURATED_PERCENT)?;
+
+        // Group commit keeps even a fast disk busy, since each write starts when the last one ends.
+        let latency = self.service.as_ref().or(self.all.as_ref())?;
+        if let Some(thread) = threads.first()
+            && thread.busy_percent >= NEARLY_SATURATED_PERCENT
+            && latency.p50_us > LOG_WRITES_MAX * log.write_us
+        {
+            return Some(self.thread_as_limit(thread, threads));
+        }
+
         let cause = format!(
             "the disk of {}: log writes of {} took {:.0} % of the time",
             log.server,
@@ -673,6 +688,19 @@ mod tests {
 
         run.server_utilization[1].server = "b".into();
         assert_eq!(kind(&run), Limit::Shards);
+    }
+
+    #[test]
+    fn a_busy_log_is_not_blamed_for_time_in_the_queue_of_a_busy_thread() {
+        let run = |busy_percent, write_us| {
+            let mut run = local_run(&[("pipeline", busy_percent, 0.0)], 100.0);
+            run.all.as_mut().unwrap().p50_us = 20_000.0;
+            run.server_log.as_mut().unwrap().write_us = write_us;
+            kind(&run)
+        };
+        assert_eq!(run(80.0, 1000.0), Limit::Sequencer);
+        assert_eq!(run(80.0, 10_000.0), Limit::Disk);
+        assert_eq!(run(20.0, 1000.0), Limit::Disk);
     }
 
     #[test]
