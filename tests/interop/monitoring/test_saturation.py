@@ -6,8 +6,10 @@ import os
 import re
 import signal
 import subprocess
+import tempfile
 import time
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 
 import pytest
 import servers
@@ -168,9 +170,15 @@ def test_one_busy_shard_is_named(make_server, tmp_path):
     assert "other shards have time" in limits["run"]
 
 
-def test_a_saturated_sequencer_is_named(make_server, tmp_path):
-    """Most of the work of a long transaction falls to the sequencer."""
-    server = on_last_cpu(make_server(SETTINGS, flags=["--shards", "1"]).start(), "pipeline")
+@pytest.fixture
+def memory_dir():
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
+        yield Path(directory)
+
+
+def test_a_saturated_sequencer_is_named(memory_dir, make_server, tmp_path):
+    """Most of the work of a long transaction falls to the sequencer. The log is in memory, so that no disk holds it back."""
+    server = on_last_cpu(make_server(SETTINGS, flags=["--shards", "1"], data_dir=memory_dir / "data").start(), "pipeline")
     pair = '{ do = "create", path = "/d/{actor}" }, { do = "delete", path = "/d/{actor}" },'
     workload = tmp_path / "long.toml"
     workload.write_text(f'size = 1\n[[node]]\npath = "/d"\n[[task]]\nsteps = [{{ do = "multi", ops = [{pair * 100}] }}]\n')
