@@ -477,12 +477,11 @@ pub mod pipeline {
         };
     }
     pub mod reads {
-        pub use falconer_core::shard::reads::{
-            AfterRead, ReadCache as ChildListCache, ReadContext, WatchLimit,
-        };
+        pub use falconer_core::shard::reads::{AfterRead, ChildListCache, ReadContext, WatchLimit};
         #[doc(hidden)]
         pub use falconer_core::shard::reads::{
-            AfterRead as After, ReadCache as Listed, ReadContext as Reads, WatchLimit as TooMany,
+            AfterRead as After, ChildListCache as Listed, ReadContext as Reads,
+            WatchLimit as TooMany,
         };
     }
     pub mod replica {

@@ -80,7 +80,9 @@ impl PartialFrame {
 /// while in flight.
 ///
 /// It is boxed because it travels in the I/O events, whose size every request pays for.
-pub struct ReceiveBuffers(Box<LinkBuffers>);
+pub struct ReceiveBuffers {
+    inner: Box<LinkBuffers>,
+}
 
 struct LinkBuffers {
     partial: Option<PartialFrame>,
@@ -94,7 +96,7 @@ struct LinkBuffers {
 impl ReceiveBuffers {
     /// Returns the buffers to fill, in order. At least one is not empty.
     pub fn parts_mut(&mut self) -> [&mut [u8]; 3] {
-        let buffers = &mut *self.0;
+        let buffers = &mut *self.inner;
         let link = &mut buffers.link[buffers.end..buffers.until];
         match &mut buffers.partial {
             Some(partial) => {
@@ -110,24 +112,29 @@ impl ReceiveBuffers {
     /// Wraps a single buffer for bytes that are not frames, such as TLS records.
     pub fn plain(mut memory: Vec<u8>) -> ReceiveBuffers {
         memory.resize(PEER_RECORDS_BYTES, 0);
-        ReceiveBuffers(Box::new(LinkBuffers {
+        let inner = Box::new(LinkBuffers {
             partial: None,
             start: 0,
             end: 0,
             until: memory.len(),
             link: memory,
-        }))
+        });
+        ReceiveBuffers { inner }
     }
 
     /// Returns the buffer passed to [`ReceiveBuffers::plain`].
     pub fn into_plain(self) -> Vec<u8> {
-        self.0.link
+        self.inner.link
     }
 }
 
 impl std::fmt::Debug for ReceiveBuffers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Room({} bytes buffered)", self.0.end - self.0.start)
+        write!(
+            f,
+            "Room({} bytes buffered)",
+            self.inner.end - self.inner.start
+        )
     }
 }
 
@@ -167,7 +174,7 @@ impl FrameReceiver {
             Some(_) => (buffers.end + AHEAD_OF_BATCH_BYTES).min(buffers.link.len()),
             None => buffers.link.len(),
         };
-        ReceiveBuffers(buffers)
+        ReceiveBuffers { inner: buffers }
     }
 
     /// Takes the buffers back after a read of `bytes` bytes and parses the complete frames.
@@ -176,7 +183,7 @@ impl FrameReceiver {
         buffers: ReceiveBuffers,
         mut bytes: usize,
     ) -> Result<(), PeerFrameError> {
-        let mut buffers = buffers.0;
+        let mut buffers = buffers.inner;
         if let Some(partial) = &mut buffers.partial {
             let into_partial = bytes.min(partial.missing());
             partial.filled += into_partial;

@@ -4,7 +4,8 @@
 use super::heap::{HeapHandle, VersionId};
 use super::path_index::TOGETHER;
 use super::{NodeRef, TreeView};
-use std::cell::Cell;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The likely nodes of the next lookups, in order. A wrong hint never affects a result.
 #[derive(Default)]
@@ -12,8 +13,9 @@ pub(crate) struct NodeHints {
     keys: [u64; TOGETHER],
     added: usize,
     nodes: [HeapHandle; TOGETHER],
-    /// The part of `nodes` that no lookup has used.
-    next: Cell<usize>,
+    /// The part of `nodes` that no lookup has used. One thread changes it, but a `Cell` would make
+    /// a released type lose `Sync`.
+    next: AtomicUsize,
     end: usize,
     /// The version of the tree that has these nodes.
     version: Option<VersionId>,
@@ -45,16 +47,18 @@ impl NodeHints {
         nodes.prefetch_lineages(mem, &self.nodes);
 
         self.version = view.reader.version();
-        self.next.set(0);
+        self.next = AtomicUsize::new(0);
         self.end = self.version.map_or(0, |_| self.added);
     }
 
     /// Like [`TreeView::find`], but tries the next hint first.
     #[inline]
     pub(crate) fn find<'v>(&self, view: &'v TreeView, path: &str) -> Option<NodeRef<'v>> {
+        let next = self.next.load(Relaxed);
         // The block of a node in another version may have been freed.
-        if self.next.get() < self.end && self.version == view.reader.version() {
-            let node = self.nodes[self.next.replace(self.next.get() + 1)];
+        if next < self.end && self.version == view.reader.version() {
+            self.next.store(next + 1, Relaxed);
+            let node = self.nodes[next];
             if !node.is_none() && view.root.nodes.is_at(view.reader.mem(), node, path) {
                 return Some(view.node(node));
             }

@@ -55,20 +55,23 @@ pub struct ReadContext<'a> {
 /// What a shard keeps from one read for the next ones.
 #[derive(Default)]
 pub struct ReadCache {
-    children: ChildListCache,
+    children: LastChildList,
     pub(crate) hints: NodeHints,
 }
 
+#[doc(hidden)]
+pub use ReadCache as ChildListCache;
+
 /// Caches the last long child list, because all watchers of a changed node request the same list.
 #[derive(Default)]
-struct ChildListCache {
+struct LastChildList {
     path: String,
     /// The zxid of the last change to the children, which identifies the list.
     pzxid: i64,
     names: Vec<u8>,
 }
 
-impl ChildListCache {
+impl LastChildList {
     fn matches(&self, path: &str, pzxid: i64) -> bool {
         !self.names.is_empty() && self.pzxid == pzxid && self.path == path
     }
