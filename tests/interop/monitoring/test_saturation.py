@@ -102,13 +102,13 @@ def test_a_starved_thread_is_named(make_server, thread, workload):
 
 
 def test_the_status_blames_slow_writes_on_a_starved_thread(make_server):
-    """Most of these writes wait before the pipeline admits them."""
+    """Most of these writes wait before the pipeline admits them. Smaller ones would take less than the half second that counts as slow."""
     server = make_server(SETTINGS, flags=["--shards", "1"]).start()
     clients = [kazoo_client(server) for _ in range(50)]
     turns = itertools.count()
 
     def write():
-        clients[next(turns) % len(clients)].set("/", bytes(200_000))
+        clients[next(turns) % len(clients)].set("/", bytes(800_000))
 
     def slowness():
         report = json.loads(falconer("status", "--json", "--server", server.hosts, code=None).stdout)
