@@ -9,6 +9,7 @@ import pytest
 import servers
 import wire
 from kazoo.client import KazooClient
+from namespaces import unshare
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no shards")
 
@@ -49,7 +50,7 @@ class FakeMachine:
             write(f"node/node{cpu % cores // per_node}/cpulist", self.group(cpu, per_node))
         mask = "".join("0" if cpu in isolated or cpu % cores in excluded else "1" for cpu in cpus)
         environment = [f"LD_PRELOAD={library}", f"FAKE_AFFINITY={mask}", f"FAKE_AFFINITY_LOG={self.log}"]
-        self.prefix = ["unshare", "--mount", "--map-root-user", "sh", "-c", MOUNT, str(root), "env", *environment]
+        self.prefix = [*unshare("--mount"), "sh", "-c", MOUNT, str(root), "env", *environment]
 
     def group(self, cpu, size):
         """Returns the CPUs of the `size` neighbouring cores that include this CPU's."""

@@ -12,6 +12,7 @@ import pytest
 import servers
 import wire
 from loadgen_runs import LOADGEN, SHORT, loadgen, report, shard_rows
+from namespaces import unshare
 
 pytestmark = pytest.mark.falconer_only("the load generator starts Falconer or uses its extensions")
 
@@ -137,7 +138,7 @@ def test_the_tuning_walk_through_runs_as_printed(tmp_path):
     script = "\n".join(line.strip() for line in section.splitlines() if line.startswith(" " * 7))
     (tmp_path / "falconer").symlink_to(servers.BINARY)
     (tmp_path / "falconer-loadgen").symlink_to(LOADGEN)
-    command = ["unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--kill-child", "sh", "-ec", f"ip link set lo up\n{script}"]
+    command = [*unshare("--net", "--pid", "--mount-proc", "--kill-child"), "sh", "-ec", f"ip link set lo up\n{script}"]
     environment = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -13,6 +13,7 @@ import pytest
 import servers
 import wire
 from loadgen_runs import loadgen, report
+from namespaces import unshare
 from recordings import LOADGEN, recording
 from trace_files import FAST, lines, port_of
 
@@ -134,7 +135,7 @@ def test_the_trace_stays_usable_after_a_signal(server, base, tmp_path, victim, n
 @pytest.mark.needs("namespaces")
 @pytest.mark.parametrize("moment", ["before the first save", "between saves", "before the last save"])
 def test_a_full_disk_ends_only_the_recording(server, base, tmp_path, moment):
-    on_small_disk = ["unshare", "--map-root-user", "--mount", "sh", "-c", 'mount -t tmpfs -o size=256k tmpfs "$0" && exec "$@"', tmp_path]
+    on_small_disk = [*unshare("--mount"), "sh", "-c", 'mount -t tmpfs -o size=256k tmpfs "$0" && exec "$@"', tmp_path]
     command = [*on_small_disk, LOADGEN, "record", "--listen", "127.0.0.1:0", "--server", server.hosts, "--output", tmp_path / "trace"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as proxy, contextlib.ExitStack() as cleanup:
         cleanup.callback(proxy.kill)

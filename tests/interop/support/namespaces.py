@@ -1,4 +1,4 @@
-"""Runs a test in a network namespace of its own."""
+"""Runs a test or a command in namespaces of its own."""
 
 import functools
 import inspect
@@ -6,7 +6,17 @@ import os
 import subprocess
 import sys
 
+import prerequisites
 import pytest
+
+
+def unshare(*flags: str) -> list[str]:
+    """Returns the words that run a command in the namespaces that `flags` name.
+
+    Root gets no user namespace. In one, the servers of all concurrent tests would share the user's limit on locked memory.
+    """
+    user_namespace = [] if prerequisites.is_met("root") else ["--map-root-user"]
+    return ["unshare", *user_namespace, *flags]
 
 
 def isolated(test):
@@ -17,9 +27,9 @@ def isolated(test):
     def wrapper(**fixtures):
         if os.environ.get("IN_NETWORK_NAMESPACE"):
             return test(**fixtures)
-        unshare = ["unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+        prefix = [*unshare("--net"), "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
         name = os.environ["PYTEST_CURRENT_TEST"].split("::", 1)[1].removesuffix(" (call)")
-        command = [*unshare, sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"{inspect.getfile(test)}::{name}"]
+        command = [*prefix, sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"{inspect.getfile(test)}::{name}"]
         done = subprocess.run(command, env={**os.environ, "IN_NETWORK_NAMESPACE": "1"}, capture_output=True, text=True, check=False)
         assert done.returncode == 0 and "1 passed" in done.stdout, done.stdout + done.stderr
         return None
