@@ -29,6 +29,7 @@ use falconer_core::tree::TreeView;
 use falconer_wire::limits::LARGE_STEP_NODES;
 use falconer_wire::members::Members;
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
+use std::io::ErrorKind;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -138,11 +139,17 @@ impl UnstartedExecutor {
 impl Drop for UnstartedExecutor {
     fn drop(&mut self) {
         if let Some(milestones) = self.0.take() {
-            let cause = "glommio cannot set up io_uring; raise the limit on locked memory \
-                         (`ulimit -l`), which all processes of a user share";
-            let _ = milestones.send(LifecycleEvent::Failed(StartError::Thread(cause.into())));
+            let _ = milestones.send(LifecycleEvent::Failed(out_of_locked_memory()));
         }
     }
+}
+
+/// The probe cannot foresee this error, because the kernel does not report how much locked memory
+/// the user's other processes hold.
+fn out_of_locked_memory() -> StartError {
+    let cause = "io_uring is out of locked memory, which all processes of a user share: raise the \
+                 limit with `ulimit -l` or LimitMEMLOCK=, or start with `--runtime epoll`";
+    StartError::Thread(cause.into())
 }
 
 fn run(args: CoreThreadArgs) {
@@ -190,7 +197,11 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         server.cores[core].waker.clone(),
         RECEIVE_BUFFERS,
         RECEIVE_BUFFER_BYTES,
-    )?;
+    )
+    .map_err(|error| match (args.host, error.kind()) {
+        (IoBackend::Uring, ErrorKind::OutOfMemory) => out_of_locked_memory(),
+        _ => error.into(),
+    })?;
     server.cores[core].set_ring(ring.fd());
     if let busy_poll_us @ 1.. = args.config.tuning.napi_busy_poll_us
         && let Err(error) = ring.enable_napi(busy_poll_us)

@@ -194,6 +194,23 @@ def test_sixteen_shards_run_on_io_uring_with_8_mib_of_locked_memory(make_server)
         assert client.create("/node") == "/node"
 
 
+@pytest.mark.needs("root")
+def test_a_server_names_the_locked_memory_that_other_processes_of_its_user_hold(make_server):
+    # The kernel counts by user, and no other test runs as this one.
+    user = ["setpriv", "--reuid=65533", "--inh-caps=+dac_override", "--ambient-caps=+dac_override"]
+    prefix = [*user, "prlimit", f"--memlock={16 * 128 * 1024}"]
+
+    for _ in range(8):
+        server = make_server(SETTINGS, flags=["--shards", "16", "--runtime", "uring"], prefix=prefix).spawn()
+        while server.alive() and not server.serves():
+            time.sleep(0.01)
+        if not server.alive():
+            break
+
+    assert server.wait() == 1
+    assert "ulimit -l" in server.log()
+
+
 # ---- memory
 
 def test_a_full_tree_and_greedy_clients_fit_in_128_mib(memory_limit, make_server):
