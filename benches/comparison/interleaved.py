@@ -63,15 +63,20 @@ def cpu_us(report: Report) -> float:
     return float(report["server_cpu_us_per_op"])
 
 
+# The CPU time of each kernel thread that was ever seen, by its id and start time. Idle workers exit, and the sum must not fall then.
+KERNEL_THREADS_NS: dict[tuple[str, str], int] = {}
+
+
 def kernel_time_us() -> float:
     """Returns the CPU time of the kernel's own threads. They complete asynchronous writes, and no process is charged for that."""
-    total_ns = 0
     for process in pathlib.Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
-            flags = int((process / "stat").read_text().rpartition(")")[2].split()[6])
+            fields = (process / "stat").read_text().rpartition(")")[2].split()
+            flags, started = int(fields[6]), fields[19]
             if flags & PF_KTHREAD:
-                total_ns += int((process / "schedstat").read_text().split()[0])
-    return total_ns / 1000
+                KERNEL_THREADS_NS[process.name, started] = int((process / "schedstat").read_text().split()[0])
+
+    return sum(KERNEL_THREADS_NS.values()) / 1000
 
 
 def process_time_us(pid: int) -> float:
