@@ -145,9 +145,16 @@ async fn start(workload: &str, run: &Rc<Run>) -> Outcome<JoinSet<Outcome<()>>> {
     };
     let mut tasks = JoinSet::new();
     if workload != "create" {
-        for (slot, channel, run) in senders() {
+        // etcd 3.4 copies a buffer for each read, and that buffer keeps the size of the largest
+        // burst of writes.
+        let fillers = if workload == "read" {
+            1
+        } else {
+            slots as usize
+        };
+        for (slot, channel, run) in senders().take(fillers) {
             tasks.spawn_local(async move {
-                for number in (slot..run.keys).step_by(slots as usize) {
+                for number in (slot..run.keys).step_by(fillers) {
                     run.put(&channel, number).await?;
                 }
                 Ok(())
