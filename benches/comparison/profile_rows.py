@@ -20,6 +20,7 @@ CASES = [
     ("throughput", CROWD, RATE),
     ("throughput", CROWD, CPU),
     ("throughput", FEW, RATE),
+    ("throughput", SPARSE, CPU),
     ("throughput", SPARSE, LATENCY),
     ("latency", READER, RATE),
     ("latency", SPARSE, CPU),
