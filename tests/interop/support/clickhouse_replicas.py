@@ -27,6 +27,8 @@ CONFIG = """<yandex>
   <path>{home}/</path>
   <timezone>UTC</timezone>
   <mark_cache_size>16777216</mark_cache_size>
+  <!-- On a fast machine, inserts of single rows outrun the merges, and ClickHouse would delay and then reject them. -->
+  <merge_tree><parts_to_delay_insert>10000</parts_to_delay_insert><parts_to_throw_insert>10000</parts_to_throw_insert></merge_tree>
   <zookeeper>{nodes}</zookeeper>
   <profiles><default><background_pool_size>4</background_pool_size></default></profiles>
   <quotas><default/></quotas>
