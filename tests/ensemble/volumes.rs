@@ -22,6 +22,8 @@ pub(crate) struct Volume {
     /// The backing file, or `None` for tmpfs.
     image: Option<PathBuf>,
     mount: PathBuf,
+    /// The tmpfs that holds the backing file, unless that is on the disk.
+    _image_store: Option<Box<Volume>>,
     _dir: tempfile::TempDir,
 }
 
@@ -42,9 +44,18 @@ fn run(program: &str, words: &[&str]) -> Result<(), String> {
 
 impl Volume {
     /// Creates and mounts an ext4 image of `mib` MiB.
+    ///
+    /// The image is in memory if the disk is to be spared the zeros of log segments. The same data
+    /// survives a power loss either way, because the file system inside the image decides that.
     pub(crate) fn on_loop_device(mib: u64) -> Result<Volume, String> {
         let mut volume = Volume::prepare()?;
-        let image = volume._dir.path().join("image");
+        let mut image = volume._dir.path().join("image");
+        if crate::process::zeros::spares_disk() {
+            let store = Volume::in_memory(mib)?;
+            image = store.path().join("image");
+            volume._image_store = Some(Box::new(store));
+        }
+
         let sized = File::create(&image).and_then(|file| file.set_len(mib << 20));
         sized.map_err(|error| format!("{}: {error}", image.display()))?;
         run("mkfs.ext4", &["-q", "-F", "-m", "0", path(&image)])?;
@@ -77,13 +88,18 @@ impl Volume {
         Ok(Volume {
             image: None,
             mount,
+            _image_store: None,
             _dir: dir,
         })
     }
 
     fn mount(&self) -> Result<(), String> {
         let image = self.image.as_ref().expect("the volume has a backing file");
-        run("mount", &["-o", "loop", path(image), path(&self.mount)])
+        // Without `discard`, deleted files would keep their memory.
+        run(
+            "mount",
+            &["-o", "loop,discard", path(image), path(&self.mount)],
+        )
     }
 
     pub(crate) fn path(&self) -> &Path {

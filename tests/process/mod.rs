@@ -7,7 +7,7 @@ mod child;
 pub(crate) mod ensemble;
 pub(crate) mod network;
 pub(crate) mod timing;
-mod zeros;
+pub(crate) mod zeros;
 
 #[allow(unused_imports)] // as above
 pub(crate) use child::{Process, send_signal};

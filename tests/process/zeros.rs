@@ -11,11 +11,15 @@ use std::sync::LazyLock;
 const DIR: &str = env!("CARGO_TARGET_TMPDIR");
 static LIBRARY: LazyLock<PathBuf> = LazyLock::new(compile);
 
+pub(crate) fn spares_disk() -> bool {
+    std::env::var_os("FALCONER_WRITE_ZEROS").is_none()
+}
+
 /// Preloads the library into the command's process and its children.
 pub(super) fn skip_zeros(command: &mut Command) {
     // The loader would split the path at these characters.
     let can_preload = !DIR.contains([' ', ':']);
-    if can_preload && std::env::var_os("FALCONER_WRITE_ZEROS").is_none() {
+    if can_preload && spares_disk() {
         command.env("LD_PRELOAD", &*LIBRARY);
     }
 }
