@@ -15,8 +15,12 @@ impl ClientChecker {
         self.registers.finish();
         let fresh = ClientChecker::new(self.settings.clone());
         let ClientChecker {
-            registers, judged, ..
+            may_refuse_restores,
+            registers,
+            judged,
+            ..
         } = std::mem::replace(self, fresh);
+        self.may_refuse_restores = may_refuse_restores;
         self.registers = registers;
         self.judged = judged;
         self.model.restart_from(tree, survivor);
