@@ -97,18 +97,24 @@ def test_serve_does_not_complete_an_unsealed_takeover(step):
 
 
 def crash_after_seals(takeover, count):
-    """Runs a switch, and kills it and all shadows once `count` of them have committed to serving."""
+    """Runs a switch, and kills it and all shadows once `count` of them have committed to serving. Returns those first."""
+
+    def with_superblock():
+        return [server for server in takeover.new.servers if "superblock" in listing(server)]
+
     # The requests Seal and Open both name the chain.
     passes = threading.Semaphore(count)
     with intercepted_control(takeover, b'"chain"', lambda: not passes.acquire(blocking=False) and (time.sleep(60) or True)) as config:
         arguments = [servers.BINARY, "takeover", "switch", config, "--stop", takeover.kill_command(), "--accept-doubts"]
         with held_leader(takeover.old), subprocess.Popen(arguments) as command:
-            wire.eventually(lambda: sum("superblock" in listing(server) for server in takeover.new.servers) == count, 60, 0.05)
+            wire.eventually(lambda: len(with_superblock()) == count, 60, 0.05)
+            # Once an unsealed shadow notices a sealed majority, it formats an empty directory, which has a superblock too.
+            sealed = with_superblock()
             time.sleep(0.5)
             command.kill()
         for server in takeover.new.servers:
             server.kill()
-    return sorted(takeover.new.servers, key=lambda server: "superblock" not in listing(server))
+    return sorted(takeover.new.servers, key=lambda server: server not in sealed)
 
 
 @tiers.TAKEOVERS
