@@ -348,6 +348,9 @@ impl ClientChecker {
                 | FeedError::TooOld { .. },
                 FeedProgress::Forged,
             ) => true,
+            (FeedError::SnapshotStalled, FeedProgress::Snapshot { .. }) => {
+                self.memory_errors.may_end_snapshots
+            }
             _ => false,
         };
         if !is_true {

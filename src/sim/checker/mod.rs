@@ -255,11 +255,19 @@ pub struct CheckCounts {
     pub added: u64,
 }
 
+/// The errors that are correct if servers have little memory for their trees.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct MemoryErrors {
+    /// A restored tree may not fit beside the current one.
+    pub(crate) may_refuse_restores: bool,
+    /// A server may need the memory that the snapshot of a feed holds.
+    pub(crate) may_end_snapshots: bool,
+}
+
 /// Checks client-visible behaviour against the reference model.
 pub struct ClientChecker {
     settings: CheckerSettings,
-    /// Servers may lack the memory for a restored tree beside the current one.
-    pub(crate) may_refuse_restores: bool,
+    pub(crate) memory_errors: MemoryErrors,
     /// False until a standalone server has become an ensemble.
     has_membership: bool,
     model: Model,
@@ -310,7 +318,7 @@ impl ClientChecker {
         model.reconfigures = settings.reconfigures;
         ClientChecker {
             settings,
-            may_refuse_restores: false,
+            memory_errors: MemoryErrors::default(),
             model,
             conns: BTreeMap::new(),
             keys: BTreeMap::new(),

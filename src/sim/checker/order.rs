@@ -439,7 +439,8 @@ impl ClientChecker {
                         .reconfigured(ClientChecker::requester(session, ids), intent, None)
                 }
                 (SimRequest::Replace, ArchivedOp::Error { code })
-                    if self.may_refuse_restores && code.to_native() == Code::SYSTEM_ERROR =>
+                    if self.memory_errors.may_refuse_restores
+                        && code.to_native() == Code::SYSTEM_ERROR =>
                 {
                     falconer_wire::mark!("restore refused for lack of memory");
                     ModelOutcome::Error(Code::SYSTEM_ERROR)

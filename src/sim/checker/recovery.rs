@@ -15,12 +15,12 @@ impl ClientChecker {
         self.registers.finish();
         let fresh = ClientChecker::new(self.settings.clone());
         let ClientChecker {
-            may_refuse_restores,
+            memory_errors,
             registers,
             judged,
             ..
         } = std::mem::replace(self, fresh);
-        self.may_refuse_restores = may_refuse_restores;
+        self.memory_errors = memory_errors;
         self.registers = registers;
         self.judged = judged;
         self.model.restart_from(tree, survivor);

@@ -3,7 +3,7 @@
 //! scheduled. After the fault phase everything heals, and all servers must converge to the same
 //! state.
 
-use crate::checker::{CheckCounts, CheckerSettings, ClientChecker};
+use crate::checker::{CheckCounts, CheckerSettings, ClientChecker, MemoryErrors};
 use crate::client::{SimClient, SimClientStats};
 use crate::invariants::InvariantChecker;
 use crate::machine::SimMachine;
@@ -297,7 +297,11 @@ impl World {
             report: SimReport::default(),
             plan,
         };
-        world.checker.may_refuse_restores = world.plan.tree_room_bytes.is_some();
+        let has_little_room = world.plan.tree_room_bytes.is_some();
+        world.checker.memory_errors = MemoryErrors {
+            may_refuse_restores: has_little_room,
+            may_end_snapshots: has_little_room || world.plan.limited_server.is_some(),
+        };
 
         for server in 1..=world.plan.servers() {
             let disk = SimDisk::new(world.plan.seed ^ u64::from(server) << 40);
