@@ -26,6 +26,7 @@ use crate::zab::frame_kind::FrameKind;
 use crate::zab::{RoleStatus, Zab};
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::record::AuthId;
+use falconer_wire::zxid::Zxid;
 use std::fmt::Display;
 use std::sync::Arc;
 
@@ -95,6 +96,14 @@ renamed! {
     Zab::make_way(self: &mut Self) -> bool => transfer_before_shutdown;
     Zab::obstacle(self: &Self) -> Option<String> => no_leader_reason;
     Zab::standing(self: &Self) -> RoleStatus => role_status;
+}
+
+impl Overlay {
+    /// Records that `zxid` deletes the session's ephemeral nodes. [`Overlay::len`] does not count
+    /// them.
+    pub fn end_session(&mut self, session: i64, zxid: Zxid) {
+        self.remove_owned(session, zxid, 0);
+    }
 }
 
 impl ListAnnouncement {

@@ -785,14 +785,18 @@ impl Preparer {
         if families.is_empty() {
             return;
         }
+
+        let mut nodes = 0;
         for (parent, children) in families {
             self.lose_children(context, &parent, children);
+            nodes += children as usize;
         }
         self.quotas.free(context, freed);
         for path in &proposed {
             self.overlay.set(path, context.zxid, None);
         }
-        self.overlay.end_session(context.session, context.zxid);
+        self.overlay
+            .remove_owned(context.session, context.zxid, nodes);
     }
 
     /// Plans the deletion of an unused container or expired TTL node. Returns `None` if a proposed

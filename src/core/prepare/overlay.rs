@@ -355,9 +355,10 @@ impl Overlay {
         self.applied_changes.record_for_all(zxid);
     }
 
-    /// Records that `zxid` deletes the session's ephemeral nodes in the `TreeState`.
-    pub fn end_session(&mut self, session: i64, zxid: Zxid) {
-        self.removals.end_session(session, zxid);
+    /// Records that `zxid` deletes the session's ephemeral nodes in the `TreeState`. `nodes`: an
+    /// upper bound on their number.
+    pub(crate) fn remove_owned(&mut self, session: i64, zxid: Zxid, nodes: usize) {
+        self.removals.end_session(session, zxid, nodes);
         self.applied_changes.record_for_all(zxid);
     }
 
@@ -466,7 +467,7 @@ impl Overlay {
     }
 
     /// Returns an upper bound on the number of paths with an entry plus the nodes of the
-    /// `TreeState` in removed subtrees.
+    /// `TreeState` in removed subtrees and closing sessions.
     pub fn len(&self) -> usize {
         self.newest.len() + self.removals.nodes()
     }

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 
 #[derive(Clone, Copy)]
-struct SubtreeRemoval {
+struct Removal {
     zxid: Zxid,
-    /// Upper bound on the subtree's nodes in the `TreeState`.
+    /// Upper bound on the removed nodes in the `TreeState`.
     nodes: usize,
 }
 
@@ -20,11 +20,12 @@ struct SubtreeRemoval {
 #[derive(Default)]
 pub(crate) struct BulkRemovals {
     /// Keyed by root path with a trailing slash. Entries never nest.
-    subtrees: BTreeMap<Box<str>, SubtreeRemoval>,
+    subtrees: BTreeMap<Box<str>, Removal>,
+    sessions: IdMap<i64, Removal>,
+    /// The sum over all subtrees and sessions.
     nodes: usize,
-    sessions: IdMap<i64, Zxid>,
     /// While a multi is being prepared, the previous values of the keys it changed.
-    undo: Option<Vec<(Box<str>, Option<SubtreeRemoval>)>>,
+    undo: Option<Vec<(Box<str>, Option<Removal>)>>,
 }
 
 impl BulkRemovals {
@@ -42,10 +43,10 @@ impl BulkRemovals {
         for other in within {
             self.set(other, None);
         }
-        self.set(below.into(), Some(SubtreeRemoval { zxid, nodes }));
+        self.set(below.into(), Some(Removal { zxid, nodes }));
     }
 
-    fn set(&mut self, top: Box<str>, removal: Option<SubtreeRemoval>) {
+    fn set(&mut self, top: Box<str>, removal: Option<Removal>) {
         let old = match removal {
             Some(removal) => self.subtrees.insert(top.clone(), removal),
             None => self.subtrees.remove(&top),
@@ -57,9 +58,10 @@ impl BulkRemovals {
         }
     }
 
-    /// Records the close of a session, which removes all nodes that it owns.
-    pub(crate) fn end_session(&mut self, session: i64, zxid: Zxid) {
-        self.sessions.insert(session, zxid);
+    /// Records the close of a session, which removes the `nodes` that it owns.
+    pub(crate) fn end_session(&mut self, session: i64, zxid: Zxid, nodes: usize) {
+        let old = self.sessions.insert(session, Removal { zxid, nodes });
+        self.nodes = self.nodes + nodes - old.map_or(0, |removal| removal.nodes);
     }
 
     /// Returns whether `path` is below a removed node.
@@ -79,7 +81,7 @@ impl BulkRemovals {
         !self.sessions.is_empty() && self.sessions.contains_key(&owner)
     }
 
-    /// Returns an upper bound on the nodes of the `TreeState` in removed subtrees.
+    /// Returns an upper bound on the nodes of the `TreeState` that are removed.
     pub(crate) fn nodes(&self) -> usize {
         self.nodes
     }
@@ -103,13 +105,14 @@ impl BulkRemovals {
 
     /// Drops the removals up to `zxid`, which the `TreeState` has applied.
     pub(crate) fn applied(&mut self, zxid: Zxid) {
-        if !self.subtrees.is_empty() {
-            self.subtrees.retain(|_, removal| removal.zxid > zxid);
-            self.nodes = self.subtrees.values().map(|removal| removal.nodes).sum();
+        if self.subtrees.is_empty() && self.sessions.is_empty() {
+            return;
         }
-        if !self.sessions.is_empty() {
-            self.sessions.retain(|_, at| *at > zxid);
-        }
+
+        self.subtrees.retain(|_, removal| removal.zxid > zxid);
+        self.sessions.retain(|_, removal| removal.zxid > zxid);
+        let remaining = self.subtrees.values().chain(self.sessions.values());
+        self.nodes = remaining.map(|removal| removal.nodes).sum();
     }
 }
 
@@ -149,8 +152,11 @@ mod tests {
             (covered(&removals), removals.nodes()),
             ([false, false, true, false, false, false, false], 1)
         );
-        removals.end_session(9, Zxid(8));
+        removals.end_session(9, Zxid(8), 3);
         assert!(removals.take(9) && !removals.take(0));
+        assert_eq!(removals.nodes(), 4);
+        removals.applied(Zxid(6));
+        assert_eq!(removals.nodes(), 3);
         removals.applied(Zxid(8));
         assert!(!removals.take(9) && removals.subtrees.is_empty() && removals.nodes() == 0);
     }

@@ -494,6 +494,35 @@ fn a_removal_sees_writes_in_flight() {
 }
 
 #[test]
+fn a_removal_does_not_count_the_nodes_of_closing_sessions() {
+    let cases = [("/t", 1), ("/t/sub", 1), ("/t", 3), ("/t/sub", 3)];
+    for (parent, sessions) in cases {
+        let mut server = SoloServer::new();
+        let remover = server.session(0);
+        for path in ["/t", "/t/sub"] {
+            server.call(remover, &create(path));
+        }
+        let owners: Vec<_> = (0..sessions).map(|_| server.session(0)).collect();
+        for (number, owner) in owners.iter().cycle().take(60).enumerate() {
+            let path = format!("{parent}/{number}");
+            server.call(*owner, &create_as(&path, CreateMode::Ephemeral));
+        }
+
+        for owner in owners {
+            server.send(owner, 5, &Request::CloseSession);
+        }
+        server.prepare();
+        server.send(remover, 6, &remove_recursive("/t", 1));
+        server.send(remover, 7, &remove_recursive("/t", 2));
+        server.prepare();
+        server.settle();
+
+        let errs: Vec<Code> = server.frames(remover).iter().map(|f| f.0.err).collect();
+        assert_eq!(errs, [Code::NOT_EMPTY, Code::OK], "{parent}, {sessions}");
+    }
+}
+
+#[test]
 fn a_failed_multi_rolls_back_a_recursive_delete() {
     let mut server = SoloServer::new();
     let one = server.session(0);
