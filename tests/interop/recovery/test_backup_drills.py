@@ -155,9 +155,8 @@ def test_the_backup_of_a_restored_ensemble(machine, restored, mistake):
     restore(machine.directory, machine.server)
     if mistake == "no stop":
         machine.run(NEW_DIRECTORY.split("\n", 1)[1])
-        assert machine.child.wait(30) != 0
     machine.server.start()
-    if mistake == "skipped":
+    if mistake in ("skipped", "no stop"):
         assert machine.child.wait(30) == 2 and "use a new directory" in machine.log()
     machine.run(ENABLE if mistake == "no stop" else NEW_DIRECTORY)
     nodes = old_nodes | machine.back_up("new")
