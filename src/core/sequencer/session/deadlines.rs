@@ -24,36 +24,6 @@ pub enum SessionHolder {
     Unassigned,
 }
 
-/// What shows that a session's client is with its holder.
-///
-/// A move may come from an abandoned connection attempt. The client is then on a server that has yet
-/// to learn of the move, and the holder reports nothing but the handshake.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Whereabouts {
-    /// No other server can have the client.
-    Certain,
-    /// The holder has not reported the client since the move, or since another server did.
-    Unknown,
-    /// The holder's one report may be that of the handshake.
-    ReportedOnce,
-    Confirmed,
-}
-
-impl Whereabouts {
-    fn may_be_elsewhere(self) -> bool {
-        matches!(self, Whereabouts::Unknown | Whereabouts::ReportedOnce)
-    }
-
-    fn after_report_of_holder(self) -> Whereabouts {
-        match self {
-            Whereabouts::Certain => Whereabouts::Certain,
-            Whereabouts::Unknown if mutant!(HandshakeConfirmsMove) => Whereabouts::Certain,
-            Whereabouts::Unknown => Whereabouts::ReportedOnce,
-            Whereabouts::ReportedOnce | Whereabouts::Confirmed => Whereabouts::Confirmed,
-        }
-    }
-}
-
 struct SessionTimer {
     timeout_ms: u64,
     deadline_ms: u64,
@@ -62,7 +32,20 @@ struct SessionTimer {
     holder: SessionHolder,
     /// The run of the holder's server in which the session connected.
     boot: u32,
-    whereabouts: Whereabouts,
+    /// The earliest expiry of a session that has moved, or `None` if no server but the holder can
+    /// have the client.
+    ///
+    /// A move may come from an abandoned connection attempt. The client is then on a server that
+    /// has yet to learn of the move. No number of reports by the holder rules that out, because it
+    /// may report the attempt repeatedly.
+    elsewhere_until_ms: Option<u64>,
+}
+
+impl SessionTimer {
+    /// Allows for another server that responds to the client for one more lease, unreported.
+    fn allow_for_other_server(&mut self) {
+        self.elsewhere_until_ms = Some(self.deadline_ms + lease_ms(self.timeout_ms));
+    }
 }
 
 /// What the leader knows of a server's lease.
@@ -155,7 +138,7 @@ impl SessionDeadlines {
                 queued_ms: deadline_ms,
                 holder,
                 boot: 0,
-                whereabouts: Whereabouts::Certain,
+                elsewhere_until_ms: None,
             },
         );
         self.queue.insert((deadline_ms, session));
@@ -169,7 +152,7 @@ impl SessionDeadlines {
             .expect("the timeout has started");
         timer.boot = owner.boot;
         if may_be_elsewhere {
-            timer.whereabouts = Whereabouts::Unknown;
+            timer.allow_for_other_server();
         }
     }
 
@@ -179,12 +162,17 @@ impl SessionDeadlines {
         let Some(timer) = self.timers.get_mut(&session) else {
             return;
         };
-        timer.whereabouts = match timer.whereabouts {
-            known if timer.holder == holder => known.after_report_of_holder(),
-            Whereabouts::Certain => return,
-            _ => Whereabouts::Unknown,
-        };
+        let is_elsewhere = timer.holder != holder;
+        if is_elsewhere && timer.elsewhere_until_ms.is_none() {
+            return;
+        }
+
         timer.deadline_ms = timer.deadline_ms.max(session_ms + timer.timeout_ms);
+        if is_elsewhere {
+            timer.allow_for_other_server();
+        } else if mutant!(HandshakeConfirmsMove) {
+            timer.elsewhere_until_ms = None;
+        }
     }
 
     /// Records that the run `boot` of `server` may hold a lease from `start`.
@@ -205,7 +193,7 @@ impl SessionDeadlines {
                     timer.deadline_ms =
                         timer.deadline_ms.max(lease.requested_ms + timer.timeout_ms);
                     timer.holder = SessionHolder::Unassigned;
-                    timer.whereabouts = Whereabouts::Unknown;
+                    timer.allow_for_other_server();
                 }
             }
         }
@@ -286,15 +274,15 @@ impl SessionDeadlines {
     /// server can have answered.
     fn expiry_ms(&self, timer: &SessionTimer, session_ms: u64, leader: u16) -> u64 {
         let is_reported = self.drained_ms(timer.holder, session_ms, &|_| true) >= timer.deadline_ms;
-        if is_reported && !timer.whereabouts.may_be_elsewhere() {
-            return timer.deadline_ms;
+        if is_reported {
+            return timer.deadline_ms.max(timer.elsewhere_until_ms.unwrap_or(0));
         }
 
         let server = match timer.holder {
             SessionHolder::Server(server) => server,
             SessionHolder::Shard(_) | SessionHolder::Unassigned => leader,
         };
-        let lease = self.leases.get(&server).filter(|_| !is_reported);
+        let lease = self.leases.get(&server);
         let requested_ms = lease.map_or(0, |lease| lease.requested_ms);
 
         // A lease that an earlier leader granted began before this timer did.
@@ -475,16 +463,17 @@ mod tests {
     }
 
     #[test]
-    fn a_moved_session_may_be_on_any_server_until_its_holder_reports_it_twice() {
+    fn a_moved_session_may_be_on_another_server_for_a_lease() {
         const OTHER: SessionHolder = SessionHolder::Server(3);
 
-        // One report per second. The holder's first is that of the handshake.
-        let cases: [(&[SessionHolder], u64); 6] = [
+        // One report per second. Those of the holder may all stem from an abandoned attempt.
+        let cases: [(&[SessionHolder], u64); 7] = [
             (&[OTHER], 12_000),
-            (&[FOLLOWER], 12_000),
-            (&[FOLLOWER, FOLLOWER], 8000),
+            (&[FOLLOWER], 11_000),
+            (&[FOLLOWER, FOLLOWER], 11_000),
+            (&[FOLLOWER; 7], 13_000),
             (&[FOLLOWER, OTHER], 13_000),
-            (&[FOLLOWER, OTHER, FOLLOWER], 14_000),
+            (&[FOLLOWER, OTHER, FOLLOWER], 13_000),
             (&[FOLLOWER, FOLLOWER, OTHER], 14_000),
         ];
         for (reporters, expiry_ms) in cases {
