@@ -8,4 +8,4 @@ case ,${FALCONER_WAIVE:-}, in
 esac
 
 # No installation can provide these, and Debian 12 has Linux 6.1. `.ci/long resources` runs the same tests without this waiver.
-waive_kernel_features() { export FALCONER_WAIVE=${FALCONER_WAIVE:+$FALCONER_WAIVE,}cgroup-v2,linux-6.15; }
+waive_kernel_features() { export FALCONER_WAIVE=${FALCONER_WAIVE:+$FALCONER_WAIVE,}cgroup-v2,linux-6.15,locked-rings; }

@@ -25,7 +25,7 @@ jobs:
       options: --privileged --init --volume /dev:/dev
     env:
       # These depend on the runner's kernel and on Docker's network.
-      FALCONER_WAIVE: linux-6.15,ipv6
+      FALCONER_WAIVE: linux-6.15,locked-rings,ipv6
     steps:
       - uses: actions/checkout@v5
         with:

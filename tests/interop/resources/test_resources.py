@@ -194,7 +194,7 @@ def test_sixteen_shards_run_on_io_uring_with_8_mib_of_locked_memory(make_server)
         assert client.create("/node") == "/node"
 
 
-@pytest.mark.needs("root")
+@pytest.mark.needs("root", "locked-rings")
 def test_a_server_names_the_locked_memory_that_other_processes_of_its_user_hold(make_server):
     # The kernel counts by user, and no other test runs as this one.
     user = ["setpriv", "--reuid=65533", "--inh-caps=+dac_override", "--ambient-caps=+dac_override"]

@@ -12,6 +12,7 @@ import re
 import shutil
 import socket
 import subprocess
+import sys
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
@@ -66,6 +67,15 @@ def kernel_version() -> list[int]:
     return [int(number) for number in re.findall(r"\d+", os.uname().release)[:2]]
 
 
+def locks_rings() -> bool:
+    """Whether an io_uring counts as locked memory. Many kernels charge it only to the cgroup."""
+    create_ring = "import ctypes; exit(ctypes.CDLL(None).syscall(425, 8, ctypes.create_string_buffer(120)) < 0)"
+    command = [sys.executable, "-c", create_ring]
+    # Root is exempt from the limit unless it gives up the capability.
+    unprivileged = ["setpriv", "--bounding-set=-ipc_lock"] if os.geteuid() == 0 else []
+    return succeeds(*command) and not succeeds(*unprivileged, "prlimit", "--memlock=0", *command)
+
+
 PREREQUISITES = {
     # Root in an unprivileged container cannot mount.
     "root": Prerequisite(lambda: os.geteuid() == 0 and succeeds("unshare", "--mount", "true"), "run as root, with the privilege to mount"),
@@ -73,6 +83,7 @@ PREREQUISITES = {
     "memory-cgroup": Prerequisite(cgroups.can_limit_memory, "run as root, with a writable cgroup that has the memory controller"),
     "cgroup-v2": Prerequisite(lambda: not cgroups.is_v1(), "boot with systemd.unified_cgroup_hierarchy=1"),
     "linux-6.15": Prerequisite(lambda: kernel_version() >= [6, 15], "use Linux 6.15 or newer"),
+    "locked-rings": Prerequisite(locks_rings, "use a kernel that counts io_uring as locked memory, such as Linux 6.18"),
     "ipv6": Prerequisite(has_ipv6, "give the loopback interface the address ::1"),
     "jdk": programs("java", "javac", package="jdk"),
     "zookeeper": Prerequisite(
