@@ -66,6 +66,23 @@ def test_every_id_leads_and_follows(make_ensemble):
     assert "after-" in falconer(members[0], "ls", "/").stdout
 
 
+def assert_1_refuses_the_disk_of_0(members):
+    command = [*members[1].falconer_command(), "--data-dir", members[0].data_dir]
+    impostor = subprocess.run(command, capture_output=True, text=True, timeout=20)
+    assert "belongs to server 0, but this is server 1" in impostor.stderr
+
+
+def test_the_disk_of_server_0_is_bound_before_the_first_heartbeat(make_ensemble):
+    slow = {"replication.heartbeat_ms": 600, "replication.election_timeout_ms": 1800}
+    members = make_ensemble([0, 1, 2], **slow)
+    start(members.values())
+    for server in members.values():
+        server.kill()
+
+    assert_1_refuses_the_disk_of_0(members)
+    start(members.values())
+
+
 def test_the_disk_of_server_0_is_tracked_like_any_other(make_ensemble):
     members = make_ensemble([0, 1, 2])
     start(members.values())
@@ -74,8 +91,7 @@ def test_the_disk_of_server_0_is_tracked_like_any_other(make_ensemble):
         assert falconer(server, "create", "-s", "/a-").returncode == 0
     zero.terminate()
     members[1].terminate()
-    impostor = subprocess.run([*members[1].falconer_command(), "--data-dir", zero.data_dir], capture_output=True, text=True, timeout=20)
-    assert "belongs to server 0, but this is server 1" in impostor.stderr
+    assert_1_refuses_the_disk_of_0(members)
 
     retired = zero.data_dir.rename(zero.home / "retired")
     start([members[1], zero])

@@ -274,7 +274,7 @@ impl ZabContext {
             .voters()
             .into_iter()
             .filter(|server| *server != self.me() && is_member && !mutant!(ForgetsFirstVoters));
-        let disks = others
+        let mut disks: BTreeMap<u16, AckWatermark> = others
             .map(|server| {
                 (
                     server,
@@ -286,6 +286,17 @@ impl ZabContext {
                 )
             })
             .collect();
+
+        // Only its own watermark binds a directory to id 0: see `Superblock::bound_id`.
+        if self.me() == 0 && !disks.is_empty() {
+            let own = AckWatermark {
+                server: 0,
+                incarnation: self.disk.id(),
+                zxid: Zxid::ZERO,
+            };
+            disks.insert(0, own);
+        }
+
         if self.watermarks.disks != disks {
             self.watermarks.disks = disks;
             self.outbox.push(ZabEffect::Remember(
