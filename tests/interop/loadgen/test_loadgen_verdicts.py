@@ -87,7 +87,11 @@ def lost_events(opcode, frame):
 
 
 def repeated_events(opcode, frame):
-    return [frame] * (1 + (opcode is None))
+    yield frame
+    if opcode is None:
+        # The last duplicate then arrives after the last response, while the sessions close.
+        time.sleep(0.02)
+        yield frame
 
 
 @pytest.mark.parametrize(

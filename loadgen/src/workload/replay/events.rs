@@ -29,6 +29,11 @@ impl EventKey {
         }
         EventKey { kind, path: masked }
     }
+
+    /// Returns whether the deletion of an ephemeral node causes events of this type.
+    pub(super) fn may_follow_deletion(&self) -> bool {
+        [event::NODE_DELETED, event::NODE_CHILDREN_CHANGED].contains(&self.kind)
+    }
 }
 
 impl std::fmt::Display for EventKey {

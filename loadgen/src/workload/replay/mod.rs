@@ -418,7 +418,8 @@ impl Workload for Replay {
         let key = EventKey::new(event.kind, &event.path);
         let events = &mut self.lanes[handle.index].events;
         // The sessions that close at the end delete their ephemeral nodes, which the trace lacks.
-        if self.drained_cleanly.is_none() || events.is_owed(&key) {
+        let may_follow_close = self.drained_cleanly.is_some() && key.may_follow_deletion();
+        if !may_follow_close || events.is_owed(&key) {
             events.receive(key);
         }
     }
