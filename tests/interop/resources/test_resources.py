@@ -186,9 +186,7 @@ def test_limited_address_space(make_server, limit):
 
 
 def test_sixteen_shards_run_on_io_uring_with_8_mib_of_locked_memory(make_server):
-    # Root is exempt from the limit unless it gives up the capability.
-    unprivileged = ["setpriv", "--bounding-set=-ipc_lock"] if os.geteuid() == 0 else []
-    prefix = [*unprivileged, "prlimit", f"--memlock={8 * MIB}"]
+    prefix = prerequisites.locked_memory_limit(8 * MIB)
     server = make_server(SETTINGS, flags=["--shards", "16", "--runtime", "uring"], prefix=prefix).start()
     with session(server) as client:
         assert client.create("/node") == "/node"

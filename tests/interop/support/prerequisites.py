@@ -67,13 +67,17 @@ def kernel_version() -> list[int]:
     return [int(number) for number in re.findall(r"\d+", os.uname().release)[:2]]
 
 
+def locked_memory_limit(limit_bytes: int) -> list[str]:
+    """Returns a command prefix. Root is exempt from the limit unless it gives up the capability."""
+    unprivileged = ["setpriv", "--bounding-set=-ipc_lock"] if os.geteuid() == 0 else []
+    return [*unprivileged, "prlimit", f"--memlock={limit_bytes}"]
+
+
 def locks_rings() -> bool:
     """Whether an io_uring counts as locked memory. Many kernels charge it only to the cgroup."""
     create_ring = "import ctypes; exit(ctypes.CDLL(None).syscall(425, 8, ctypes.create_string_buffer(120)) < 0)"
     command = [sys.executable, "-c", create_ring]
-    # Root is exempt from the limit unless it gives up the capability.
-    unprivileged = ["setpriv", "--bounding-set=-ipc_lock"] if os.geteuid() == 0 else []
-    return succeeds(*command) and not succeeds(*unprivileged, "prlimit", "--memlock=0", *command)
+    return succeeds(*command) and not succeeds(*locked_memory_limit(0), *command)
 
 
 PREREQUISITES = {
