@@ -1,5 +1,5 @@
 //! Decides when the log gets or gives up disk space, and runs the background jobs for that and for
-//! the superblock. [`SlotTable`] has the state of the slots, and [`KeptSnapshots`] that of the
+//! the superblock. `SlotTable` has the state of the slots, and `KeptSnapshots` that of the
 //! snapshot files.
 //!
 //! One job runs at a time; the event loop executes it and reports the result. A segment is reused
