@@ -189,7 +189,10 @@ impl<S> WorkerConnection<S> {
 }
 
 /// Wakes a poll with nanosecond resolution; epoll's own timeout has only milliseconds.
-pub(crate) struct Timer(OwnedFd);
+pub(crate) struct Timer {
+    fd: OwnedFd,
+    deadline_ns: u64,
+}
 
 impl Timer {
     pub(crate) fn new(registry: &Registry, token: Token) -> io::Result<Timer> {
@@ -198,12 +201,21 @@ impl Timer {
             TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC,
         )?;
         registry.register(&mut SourceFd(&timer.as_raw_fd()), token, Interest::READABLE)?;
-        Ok(Timer(timer))
+        Ok(Timer {
+            fd: timer,
+            deadline_ns: 0,
+        })
+    }
+
+    pub(crate) fn is_armed(&self, now_ns: u64) -> bool {
+        now_ns < self.deadline_ns
     }
 
     /// Arms the timer, replacing any earlier deadline. `wait_ns` must be positive and below one
     /// second.
-    pub(crate) fn arm(&self, wait_ns: u64) -> io::Result<()> {
+    pub(crate) fn arm(&mut self, now_ns: u64, wait_ns: u64) -> io::Result<()> {
+        self.deadline_ns = now_ns + wait_ns;
+
         let none = Timespec {
             tv_sec: 0,
             tv_nsec: 0,
@@ -213,7 +225,7 @@ impl Timer {
             tv_nsec: wait_ns as _,
         };
         timerfd_settime(
-            &self.0,
+            &self.fd,
             TimerfdTimerFlags::empty(),
             &Itimerspec {
                 it_interval: none,

@@ -29,6 +29,8 @@ const TICK_NS: u64 = 500_000_000;
 const POLL_TIMEOUT_NS: u64 = 10_000_000;
 /// With `--spin`, shorter waits than this are busy-waits.
 const SPIN_NS: u64 = 200_000;
+/// Minimum wait for the next arrival while no connection has capacity. A response ends it early.
+const BACKLOG_WAIT_NS: u64 = 200_000;
 /// Poll token of the timer. Connections use their indexes.
 const TIMER: Token = Token(usize::MAX - 1);
 
@@ -256,12 +258,23 @@ impl<W: Workload> Worker<W> {
         let Some(due_ns) = due_ns else {
             return Ok(Duration::from_nanos(POLL_TIMEOUT_NS));
         };
-        let wait_ns = due_ns.saturating_sub(now_ns());
+
+        let now_ns = now_ns();
+        let mut wait_ns = due_ns.saturating_sub(now_ns);
+        // The operation could only join the backlog. A timer for each one would saturate this
+        // thread, and the report would blame the generator for a slow server.
+        if !self.backlog.is_empty() && !self.settings.spin {
+            if self.timer.is_armed(now_ns) {
+                return Ok(Duration::from_nanos(POLL_TIMEOUT_NS));
+            }
+            wait_ns = wait_ns.max(BACKLOG_WAIT_NS);
+        }
+
         if wait_ns == 0 || (self.settings.spin && wait_ns < SPIN_NS) {
             return Ok(Duration::ZERO);
         }
         if wait_ns < POLL_TIMEOUT_NS {
-            self.timer.arm(wait_ns)?;
+            self.timer.arm(now_ns, wait_ns)?;
         }
         Ok(Duration::from_nanos(POLL_TIMEOUT_NS))
     }
