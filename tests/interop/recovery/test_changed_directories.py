@@ -11,6 +11,7 @@ from pathlib import Path
 import drills
 import pytest
 import servers
+import tiers
 from copies import falconer
 from directories import SEGMENTS, read, until, wait_for_segments, wait_for_service, wait_for_voters, with_log_dir, write
 from kazoo.exceptions import KazooException
@@ -324,6 +325,7 @@ def test_a_volume_that_is_mounted_late_is_not_changed(make_server, mount_namespa
     assert read(server.start()) == nodes
 
 
+@tiers.UPGRADE
 @pytest.mark.needs("root", "release-0.6.0")
 def test_recover_salvages_a_volume_that_an_earlier_release_has_damaged(make_server, mount_namespace, monkeypatch):
     def spawn_release():
