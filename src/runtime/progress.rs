@@ -13,6 +13,8 @@ const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// The steps of a start, in order. After a snapshot, the log is checked while it is replayed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LoadPhase {
+    /// Only if a write of the previous run is still in flight.
+    WaitingForDisk,
     CheckingLog,
     ReadingSnapshot,
     BuildingTree,
@@ -168,6 +170,9 @@ impl LoadState {
 impl fmt::Display for LoadPhase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            LoadPhase::WaitingForDisk => {
+                "waiting for the disk to finish a write of the previous run"
+            }
             LoadPhase::CheckingLog => "verifying the log",
             LoadPhase::ReadingSnapshot => "reading the snapshot",
             LoadPhase::BuildingTree => "building the tree",

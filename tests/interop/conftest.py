@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import resource
 import signal
+import subprocess
 import sys
 from pathlib import Path
 
@@ -117,6 +118,15 @@ def memory_limit():
     prerequisites.require("memory-cgroup")
     with contextlib.ExitStack() as groups:
         yield lambda mib: groups.enter_context(cgroups.memory_cgroup(mib))
+
+
+@pytest.fixture
+def mount_namespace():
+    """Returns the words that run a command in a mount namespace of this test."""
+    holder = subprocess.Popen(["unshare", "--mount", "sh", "-c", "echo; exec cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    holder.stdout.readline()
+    yield ["nsenter", f"--target={holder.pid}", "--mount"]
+    holder.communicate()
 
 
 @pytest.fixture

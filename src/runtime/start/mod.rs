@@ -38,6 +38,7 @@ use crate::peer::links::{
 };
 use crate::preload::{PreparedData, SnapshotPreload};
 use crate::probe;
+use crate::progress::LoadPhase;
 use crate::resources::{self, ResourcePlan, SystemLimits};
 use crate::ring::IoBackend;
 use crate::zk_learners;
@@ -144,6 +145,8 @@ pub fn serve(mut config: Settings, options: ServeOptions<'_>) -> Result<(), Star
     )?;
     server.progress.report_regularly()?;
     crate::systemd::start(server.clone())?;
+    disk.wait_for_earlier_writes(|| server.progress.begin(LoadPhase::WaitingForDisk))?;
+    server.progress.begin(LoadPhase::CheckingLog);
     let mut preload = None;
     let recovered = if let Some((recovered, state)) = prepared {
         preload = Some(SnapshotPreload::Loaded(Box::new(state)));

@@ -59,15 +59,6 @@ CHANGES = {
 }
 
 
-@pytest.fixture
-def mount_namespace():
-    """Returns the words that run a command in a mount namespace of this test."""
-    holder = subprocess.Popen(["unshare", "--mount", "sh", "-c", "echo; exec cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-    holder.stdout.readline()
-    yield ["nsenter", f"--target={holder.pid}", "--mount"]
-    holder.communicate()
-
-
 def run(server, command, name="data"):
     script = f"cd {server.home}; dir={name}; real=real-{name}; {command}"
     subprocess.run([*server.prefix, "sh", "-ec", script], check=True)

@@ -85,6 +85,7 @@ PREREQUISITES = {
     "root": Prerequisite(lambda: os.geteuid() == 0 and succeeds("unshare", "--mount", "true"), "run as root, with the privilege to mount"),
     "namespaces": Prerequisite(lambda: succeeds("unshare", "--map-root-user", "--mount", "--net", "true"), "allow user namespaces"),
     "memory-cgroup": Prerequisite(cgroups.can_limit_memory, "run as root, with a writable cgroup that has the memory controller"),
+    "io-cgroup": Prerequisite(cgroups.can_limit_writes, "run as root, with a writable cgroup that has the io or blkio controller"),
     "cgroup-v2": Prerequisite(lambda: not cgroups.is_v1(), "boot with systemd.unified_cgroup_hierarchy=1"),
     "linux-6.15": Prerequisite(lambda: kernel_version() >= [6, 15], "use Linux 6.15 or newer"),
     "locked-rings": Prerequisite(locks_rings, "use a kernel that counts io_uring as locked memory, such as Linux 6.18"),

@@ -3,7 +3,7 @@
 //! A write that has a record of the [`newest`] segment goes out together with it, and completes only
 //! when both are durable.
 
-use crate::os::files::{FileDisk, OpenSegment};
+use crate::os::files::{FileDisk, OpenSegment, lock_for_ring, unlock_after_ring};
 use crate::ring::{IoRing, WriteTarget};
 use falconer_core::log::disk::Errno;
 use falconer_core::log::segment::{FIRST_FRAME, SegmentHeader};
@@ -33,6 +33,8 @@ pub(super) struct LogWriter {
     last_write: Option<(Arc<OpenSegment>, u64)>,
     /// The number of ring operations that the write in flight still waits for.
     pending: u32,
+    /// Whether one of them writes the record of the newest segment.
+    is_recording: bool,
     /// The gravest error of the others.
     error: Option<Errno>,
     last_started: Instant,
@@ -45,6 +47,7 @@ impl LogWriter {
             disk,
             last_write: None,
             pending: 0,
+            is_recording: false,
             error: None,
             last_started: Instant::now(),
             last_bytes: 0,
@@ -85,6 +88,8 @@ impl LogWriter {
             && let Some(file) = self.disk.newest_record()
         {
             let record = Arc::new(record);
+            lock_for_ring(file, newest::FILE_NAME);
+            self.is_recording = true;
             self.pending += 1;
             submit(ring, op.0, durably(file, 0), LogWriteBuffer::Block(record));
         }
@@ -127,6 +132,11 @@ impl LogWriter {
             }
             self.pending -= 1;
             if self.pending == 0 {
+                if std::mem::take(&mut self.is_recording)
+                    && let Some(file) = self.disk.newest_record()
+                {
+                    unlock_after_ring(file);
+                }
                 self.disk.on_log_written(self.last_bytes, self.last_started);
                 if let (Some((segment, offset)), None) = (&self.last_write, self.error) {
                     segment.on_written(*offset);

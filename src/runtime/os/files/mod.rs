@@ -23,6 +23,7 @@ mod removal;
 mod reserve;
 mod segments;
 mod shortage;
+mod write_locks;
 
 pub(crate) use acknowledged::AcknowledgedRecord;
 pub(crate) use directory::Directory;
@@ -32,6 +33,7 @@ pub(crate) use error::{io_remedy, setup_remedy};
 pub use quarantine::outside_quarantine;
 pub use read_only::ReadOnlyDisk;
 pub(crate) use segments::OpenSegment;
+pub(crate) use write_locks::{lock_for_ring, unlock_after_ring};
 
 use acknowledged::AcknowledgedWrites;
 use checks::{LOCK, PROBE, check_placement, probe_direct};

@@ -6,6 +6,7 @@
 
 use super::FileDisk;
 use super::error::errno;
+use super::write_locks::{lock_for_ring, unlock_after_ring};
 use falconer_core::log::continuation;
 use falconer_core::log::disk::Errno;
 use falconer_core::log::segment::{self, FIRST_FRAME, LocalHeader, SegmentHeader};
@@ -36,6 +37,7 @@ pub(crate) struct OpenSegment {
 
 impl OpenSegment {
     fn new(header: SegmentHeader, file: File) -> Arc<OpenSegment> {
+        lock_for_ring(&file, &segment::file_name(header.slot));
         Arc::new(OpenSegment {
             header,
             file,
@@ -143,7 +145,8 @@ impl FileDisk {
         self.segment_files().newest.clone()
     }
 
-    /// Opens the slot of a new segment of length `bytes`. Call before its header is written.
+    /// Opens the slot of a new segment of length `bytes`. Call before its header is written,
+    /// while no log write is in flight.
     pub(crate) fn begin_segment(
         &self,
         header: SegmentHeader,
@@ -161,6 +164,9 @@ impl FileDisk {
         }
 
         let replaced = self.segment_files().newest.replace(segment.clone());
+        if let Some(replaced) = &replaced {
+            unlock_after_ring(&replaced.file);
+        }
         // Closing a deleted file frees its blocks, which must not happen under the lock.
         drop(replaced);
         Ok(segment)
