@@ -10,6 +10,7 @@ use crate::audit::AuditLog;
 use crate::channel::atomic::Padded;
 use crate::channel::mesh::SleepFlag;
 use crate::config::KeeperSection;
+use crate::event_loop::ReceiveBudget;
 use crate::os::listener::ConnectionRegistry;
 use crate::os::sys::Waker;
 use crate::peer::links::{PeerConnector, PeerLink};
@@ -343,6 +344,8 @@ pub(crate) struct ServerShared {
     pub outstanding: AtomicU64,
     pub credit_pool: Arc<CreditPool>,
     pub budgets: Arc<SharedBudgets>,
+    /// `None` if the kernel sizes the receive buffers.
+    pub(crate) receive_budget: Option<Arc<ReceiveBudget>>,
     pub(crate) feed: Arc<FeedHub>,
     pub(crate) progress: Arc<LoadProgress>,
     pub(crate) load_permit: LoadPermit,
@@ -375,6 +378,7 @@ impl ServerShared {
             pipeline: if dedicated { shards } else { 0 },
             shards,
             budgets: Arc::new(plan.budgets()),
+            receive_budget: ReceiveBudget::of(&plan),
             plan,
             keeper: KeeperSection::default(),
             admission: ConnectionRegistry::new(shards),

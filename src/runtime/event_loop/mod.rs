@@ -6,3 +6,5 @@ mod report;
 pub(crate) mod shard;
 mod sockets;
 mod wake_window;
+
+pub(crate) use sockets::ReceiveBudget;

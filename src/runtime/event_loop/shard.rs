@@ -90,9 +90,9 @@ impl ShardDriver {
             .watches
             .get_or_init(|| machine.watches().filter().clone());
         ShardDriver {
+            sockets: ClientSockets::new(channels.server.receive_budget.clone()),
             channels,
             machine,
-            sockets: ClientSockets::default(),
             tls: TlsLayer::default(),
             exchanges: KerberosExchanges::default(),
             listeners: Vec::new(),
@@ -229,6 +229,7 @@ impl ShardDriver {
         more: bool,
     ) {
         if let Some(conn) = self.sockets.received(token, more) {
+            self.sockets.size_window(conn, ring.bytes(&data).len());
             if self.tls.is_plain(conn) {
                 self.machine.receive(conn, ring.bytes(&data));
             } else {
@@ -420,6 +421,7 @@ impl ShardDriver {
             .check_unread_output(|conn| self.sockets.has_unsent_output(conn));
         self.machine.tick();
         self.sockets.expire(now.ms);
+        self.sockets.review_windows(now.ms);
         self.accept(ring);
     }
 

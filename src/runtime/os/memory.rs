@@ -23,17 +23,17 @@ const EAGER_RELEASE_BYTES_MAX: u64 = 1 << 30;
 const PREFAULT_TASKS_MAX: usize = 2;
 
 /// The cgroup's limit, if it is below the machine's memory.
-static CGROUP_BYTES: LazyLock<Option<u64>> = LazyLock::new(|| {
-    cgroup::memory_limit().filter(|bytes| *bytes < field("/proc/meminfo", "MemTotal:"))
-});
+static CGROUP_BYTES: LazyLock<Option<u64>> =
+    LazyLock::new(|| cgroup::memory_limit().filter(|bytes| *bytes < machine_bytes()));
 
 /// The socket buffers that count towards that limit, and their last measured size.
 static SOCKETS: LazyLock<Option<cgroup::SocketMemory>> =
     LazyLock::new(|| CGROUP_BYTES.and_then(|_| cgroup::SocketMemory::find()));
 static SOCKET_BUFFER_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// See [`MemoryMeter::ceiling_bytes`].
+/// The memory thread's last measurements.
 static CEILING_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
+static LAST_ANONYMOUS_BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// Starts the thread that measures the host and returns free memory to it. Without it a core would
 /// do that work and delay its clients, and an idle server would never release memory.
@@ -93,7 +93,11 @@ pub(crate) fn stop_prefaulting() {
 
 /// Returns the machine's memory, or the lowest cgroup limit of this process if that is less.
 pub(crate) fn total_bytes() -> u64 {
-    field("/proc/meminfo", "MemTotal:").min(cgroup::memory_limit().unwrap_or(u64::MAX))
+    machine_bytes().min(cgroup::memory_limit().unwrap_or(u64::MAX))
+}
+
+fn machine_bytes() -> u64 {
+    field("/proc/meminfo", "MemTotal:")
 }
 
 /// Returns how much more this process may map, if `ulimit -v` or `ulimit -d` limits that.
@@ -123,6 +127,16 @@ pub(crate) fn anonymous_bytes() -> u64 {
     field("/proc/self/status", "RssAnon:")
 }
 
+/// Returns the memory thread's last measurement of [`anonymous_bytes`]. Does not block.
+pub(crate) fn last_anonymous_bytes() -> u64 {
+    LAST_ANONYMOUS_BYTES.load(Relaxed)
+}
+
+/// See [`MemoryMeter::ceiling_bytes`].
+pub(crate) fn ceiling_bytes() -> u64 {
+    CEILING_BYTES.load(Relaxed)
+}
+
 pub(crate) fn are_sockets_charged() -> bool {
     SOCKETS.is_some()
 }
@@ -136,7 +150,7 @@ impl MemoryMeter for ProcessMeter {
     }
 
     fn ceiling_bytes(&self) -> u64 {
-        CEILING_BYTES.load(Relaxed)
+        ceiling_bytes()
     }
 }
 
@@ -165,6 +179,7 @@ fn measure_ceiling(available: &AvailableMemory) {
     // Without a free descriptor the files cannot be read. The last measurement then stays.
     if let Some(available_bytes) = available_bytes.filter(|_| own_bytes > 0) {
         CEILING_BYTES.store(own_bytes + socket_bytes + available_bytes, Relaxed);
+        LAST_ANONYMOUS_BYTES.store(own_bytes, Relaxed);
     }
 }
 

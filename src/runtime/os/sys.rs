@@ -83,6 +83,43 @@ pub(crate) fn bytes_unsent(socket: &OwnedFd) -> u32 {
     tcp_info(socket).tcpi_notsent_bytes
 }
 
+/// Returns the shortest recent round trip of a TCP socket; 0 for other sockets.
+pub(crate) fn shortest_round_trip(socket: &OwnedFd) -> Duration {
+    Duration::from_micros(tcp_info(socket).tcpi_min_rtt.into())
+}
+
+/// Keeps the socket's receive buffer at its present size.
+pub(crate) fn stop_receive_autotuning(socket: &OwnedFd) -> io::Result<()> {
+    const SOCK_RCVBUF_LOCK: libc::c_int = 2;
+    set_socket_option(socket, libc::SO_BUF_LOCK, SOCK_RCVBUF_LOCK)
+}
+
+/// Grows the receive buffer of a socket without autotuning until it holds a window of `bytes`, and
+/// returns the buffer's size.
+///
+/// `SO_RCVBUF` stops at `net.core.rmem_max`, which is usually 208 KiB. For a low-water mark, the
+/// kernel grows the buffer as far as autotuning could, and it stays that large.
+pub(crate) fn grow_receive_window(socket: &OwnedFd, bytes: u64) -> io::Result<u64> {
+    let bytes = bytes.try_into().unwrap_or(libc::c_int::MAX);
+    set_socket_option(socket, libc::SO_BUF_LOCK, 0)?;
+    let grown = set_socket_option(socket, libc::SO_RCVLOWAT, bytes)
+        .and_then(|()| set_socket_option(socket, libc::SO_RCVLOWAT, 1));
+    stop_receive_autotuning(socket)?;
+
+    grown?;
+    Ok(socket2::SockRef::from(socket).recv_buffer_size()? as u64)
+}
+
+fn set_socket_option(socket: &OwnedFd, name: libc::c_int, value: libc::c_int) -> io::Result<()> {
+    let size = size_of_val(&value) as libc::socklen_t;
+    let value = (&raw const value).cast();
+    // SAFETY: the kernel reads one integer, which outlives the call.
+    match unsafe { libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, name, value, size) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
 fn tcp_info(socket: &OwnedFd) -> libc::tcp_info {
     let mut size = size_of::<libc::tcp_info>() as libc::socklen_t;
     // SAFETY: the struct consists of integers, and the kernel writes at most `size` bytes to it.

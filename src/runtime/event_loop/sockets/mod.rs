@@ -9,14 +9,20 @@
 //! socket with unread bytes resets the connection and may destroy a response in transit. A
 //! descriptor is closed only after all operations on it have completed.
 
+mod receive_window;
+
+pub(crate) use receive_window::ReceiveBudget;
+
 use crate::os::sys;
 use crate::ring::{IoRing, SocketToken};
 use falconer_core::conn_id::ConnId;
 use falconer_wire::limits::SMALL_SHARE;
+use receive_window::ReceiveWindow;
 use socket2::SockRef;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Shutdown};
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Time allowed for a graceful close.
@@ -31,6 +37,8 @@ const SLOW_RESPONSES_MAX: usize = 4;
 /// streams events. Others are not: they gain nothing measurable, and when the process crashes, the
 /// kernel closes registered sockets about 30 ms later.
 const REGISTERING_SEND: u8 = 8;
+/// Interval between reviews of the receive windows that have grown.
+const WINDOW_REVIEW_MS: u64 = 1000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum SocketPhase {
@@ -58,6 +66,8 @@ struct ClientSocket {
     /// A four-letter command awaits its response, which is sent even if the client has closed its
     /// sending side.
     awaits_four_letter_response: bool,
+    /// `None` if the kernel sizes the receive buffer.
+    window: Option<Box<ReceiveWindow>>,
 }
 
 /// A closed socket's connection and client address.
@@ -87,6 +97,10 @@ pub(super) struct ClientSockets {
     /// last check.
     long_sends: BTreeMap<ConnId, Option<u64>>,
     gone: Vec<ClosedSocket>,
+    receive_budget: Option<Arc<ReceiveBudget>>,
+    /// Connections whose receive windows have grown, and the time of their next review.
+    grown: BTreeSet<ConnId>,
+    review_ms: u64,
 }
 
 fn token(conn: ConnId) -> SocketToken {
@@ -97,6 +111,13 @@ fn token(conn: ConnId) -> SocketToken {
 }
 
 impl ClientSockets {
+    pub(super) fn new(receive_budget: Option<Arc<ReceiveBudget>>) -> ClientSockets {
+        ClientSockets {
+            receive_budget,
+            ..ClientSockets::default()
+        }
+    }
+
     /// Takes ownership of a new connection's socket and starts receiving.
     pub(super) fn insert(&mut self, ring: &mut IoRing, conn: ConnId, fd: OwnedFd, address: IpAddr) {
         let slot = conn.slot();
@@ -107,6 +128,8 @@ impl ClientSockets {
             self.slots[slot].is_none(),
             "a slot is used again only after its socket is gone"
         );
+        let budget = self.receive_budget.as_ref();
+        let window = budget.and_then(|budget| ReceiveWindow::new(&fd, budget));
         ring.receive(fd.as_raw_fd(), token(conn));
         let phase = SocketPhase::Open;
         let socket = ClientSocket {
@@ -120,6 +143,7 @@ impl ClientSockets {
             sends_since_input: 0,
             ended: false,
             awaits_four_letter_response: false,
+            window: window.map(Box::new),
         };
         self.slots[slot] = Some(socket);
     }
@@ -158,6 +182,17 @@ impl ClientSockets {
             self.rearm.push(conn);
         }
         open.then_some(conn)
+    }
+
+    /// Counts received bytes towards the connection's receive window.
+    #[inline]
+    pub(super) fn size_window(&mut self, conn: ConnId, bytes: usize) {
+        if let Some(socket) = self.get(conn)
+            && let Some(window) = &mut socket.window
+            && window.on_received(&socket.fd, bytes)
+        {
+            self.grown.insert(conn);
+        }
     }
 
     /// Handles the end of a receive. `errno` is 0 at the end of the stream.
@@ -372,6 +407,23 @@ impl ClientSockets {
             read_bytes += bytes.saturating_sub(bytes_before.replace(bytes).unwrap_or(bytes));
         }
         read_bytes
+    }
+
+    /// Shrinks the receive windows whose memory others need, if a review is due.
+    pub(super) fn review_windows(&mut self, now_ms: u64) {
+        if now_ms < self.review_ms {
+            return;
+        }
+        self.review_ms = now_ms + WINDOW_REVIEW_MS;
+
+        for conn in std::mem::take(&mut self.grown) {
+            if let Some(socket) = self.get(conn)
+                && let Some(window) = &mut socket.window
+                && window.review(&socket.fd, !socket.wanted)
+            {
+                self.grown.insert(conn);
+            }
+        }
     }
 
     /// Returns whether the kernel holds output that the client has had no room for.

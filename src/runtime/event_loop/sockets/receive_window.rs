@@ -1,0 +1,215 @@
+//! Keeps the kernel's receive buffers of client sockets within the server's memory limit.
+//!
+//! The requests of a paused connection wait in its receive buffer, which cgroup v2 charges to the
+//! server. TCP grows that buffer to megabytes in one step, and a window that it has advertised
+//! cannot be taken back. Under such a limit the server therefore turns autotuning off, and grows
+//! each buffer itself out of a shared budget:
+//!
+//! * A window follows the input per round trip, as with autotuning, so a long link stays full.
+//! * One socket takes at most half of what the others leave, so a later one can grow too.
+//! * While the budget is tight, a socket that no longer needs its window returns to the initial one.
+
+use crate::os::{memory, sys};
+use crate::resources::ResourcePlan;
+use socket2::SockRef;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+/// The window in multiples of the input per round trip. A sender in slow start doubles its rate
+/// twice before it learns of a larger window.
+const GROWTH_FACTOR: u64 = 4;
+/// Buffer bytes per byte of window. The rest is the kernel's overhead.
+const BUFFER_FACTOR: u64 = 2;
+/// The window is checked after this much input, or after a sixteenth of it if that is more.
+const CHECK_BYTES_MIN: u64 = 16 << 10;
+/// On a short link, the window must also last for an iteration of the event loop.
+const ROUND_TRIP_MIN: Duration = Duration::from_millis(2);
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+
+/// What the receive buffers of all shards may take beyond their initial size.
+pub(crate) struct ReceiveBudget {
+    memory_bytes: u64,
+    granted_bytes: AtomicU64,
+}
+
+impl ReceiveBudget {
+    /// Returns `None` if sockets count towards no limit of this server. The kernel then limits them
+    /// by the machine's memory.
+    pub(crate) fn of(plan: &ResourcePlan) -> Option<Arc<ReceiveBudget>> {
+        let has_own_limit = plan.memory_bytes < plan.system.memory_bytes;
+        (has_own_limit || memory::are_sockets_charged()).then(|| {
+            Arc::new(ReceiveBudget {
+                memory_bytes: plan.memory_bytes,
+                granted_bytes: AtomicU64::new(0),
+            })
+        })
+    }
+
+    /// Returns a third of the memory that is free before the pool runs short. The rest is for the
+    /// requests once they are read, and for the tree that they grow.
+    fn total_bytes(&self) -> u64 {
+        let usable_bytes = self.memory_bytes.min(memory::ceiling_bytes()) / 4 * 3;
+        let free_bytes = usable_bytes.saturating_sub(memory::last_anonymous_bytes());
+        (free_bytes / 3).max(self.memory_bytes / 64)
+    }
+
+    fn granted_bytes(&self) -> u64 {
+        self.granted_bytes.load(Relaxed)
+    }
+}
+
+/// The receive buffer of one socket.
+pub(super) struct ReceiveWindow {
+    budget: Arc<ReceiveBudget>,
+    initial_buffer_bytes: u64,
+    /// What the buffer takes from the budget.
+    granted_bytes: u64,
+    /// The window that was last asked for. `net.ipv4.tcp_rmem` may allow less.
+    window_bytes: u64,
+    unchecked_bytes: u64,
+    rate: InputRate,
+    /// The largest window that the input has called for since the last review.
+    needed_bytes: u64,
+}
+
+impl ReceiveWindow {
+    /// Takes over the buffer of a new socket. Returns `None` if the kernel is older than Linux 5.15.
+    pub(super) fn new(socket: &OwnedFd, budget: &Arc<ReceiveBudget>) -> Option<ReceiveWindow> {
+        let initial_buffer_bytes = SockRef::from(socket).recv_buffer_size().ok()? as u64;
+        sys::stop_receive_autotuning(socket).ok()?;
+        Some(ReceiveWindow {
+            budget: budget.clone(),
+            initial_buffer_bytes,
+            granted_bytes: 0,
+            window_bytes: initial_buffer_bytes / BUFFER_FACTOR,
+            unchecked_bytes: 0,
+            rate: InputRate::new(Instant::now()),
+            needed_bytes: 0,
+        })
+    }
+
+    /// Counts input, and returns whether the window has grown.
+    #[inline]
+    pub(super) fn on_received(&mut self, socket: &OwnedFd, bytes: usize) -> bool {
+        self.unchecked_bytes += bytes as u64;
+        self.unchecked_bytes >= CHECK_BYTES_MIN.max(self.window_bytes / 16) && self.check(socket)
+    }
+
+    fn check(&mut self, socket: &OwnedFd) -> bool {
+        let round_trip = sys::shortest_round_trip(socket).clamp(ROUND_TRIP_MIN, ROUND_TRIP_MAX);
+        let bytes = std::mem::take(&mut self.unchecked_bytes);
+        let needed_bytes = GROWTH_FACTOR * self.rate.add(bytes, round_trip, Instant::now());
+        self.needed_bytes = self.needed_bytes.max(needed_bytes);
+
+        let others_bytes = self.budget.granted_bytes() - self.granted_bytes;
+        let share_bytes = self.budget.total_bytes().saturating_sub(others_bytes) / 2;
+        let allowed_bytes = (self.initial_buffer_bytes + share_bytes) / BUFFER_FACTOR;
+        let window_bytes = needed_bytes.min(allowed_bytes);
+
+        // A small step is not worth its system calls.
+        if window_bytes < self.window_bytes + self.window_bytes / 8 {
+            return false;
+        }
+
+        self.window_bytes = window_bytes;
+        if let Ok(buffer_bytes) = sys::grow_receive_window(socket, window_bytes) {
+            self.set_granted(buffer_bytes.saturating_sub(self.initial_buffer_bytes));
+        }
+        true
+    }
+
+    /// Returns to the initial window if others need the memory. Call every second for a window that
+    /// has grown. Returns whether it has kept its size.
+    ///
+    /// The client may still send what the larger window allowed. The kernel drops what exceeds the
+    /// buffer, and TCP sends it again, so a busy socket shrinks only if memory is running out.
+    pub(super) fn review(&mut self, socket: &OwnedFd, is_paused: bool) -> bool {
+        let needed_bytes = std::mem::take(&mut self.needed_bytes);
+        let is_unused = !is_paused && needed_bytes < self.window_bytes / 4;
+        let total_bytes = self.budget.total_bytes();
+        let granted_bytes_max = if is_unused {
+            total_bytes / 2
+        } else {
+            total_bytes * 2
+        };
+        if self.budget.granted_bytes() <= granted_bytes_max {
+            return true;
+        }
+
+        // The kernel doubles the size for its overhead.
+        let window_bytes = self.initial_buffer_bytes / BUFFER_FACTOR;
+        let shrunk = SockRef::from(socket).set_recv_buffer_size(window_bytes as usize);
+        if shrunk.is_ok() {
+            self.window_bytes = window_bytes;
+            self.set_granted(0);
+        }
+        shrunk.is_err()
+    }
+
+    fn set_granted(&mut self, bytes: u64) {
+        // A decrease wraps around, which still yields the correct sum.
+        let change = bytes.wrapping_sub(std::mem::replace(&mut self.granted_bytes, bytes));
+        self.budget.granted_bytes.fetch_add(change, Relaxed);
+    }
+}
+
+impl Drop for ReceiveWindow {
+    fn drop(&mut self) {
+        self.set_granted(0);
+    }
+}
+
+/// Estimates the input of the last round trip from two periods of that length.
+struct InputRate {
+    period_start: Instant,
+    current_bytes: u64,
+    previous_bytes: u64,
+}
+
+impl InputRate {
+    fn new(now: Instant) -> InputRate {
+        InputRate {
+            period_start: now,
+            current_bytes: 0,
+            previous_bytes: 0,
+        }
+    }
+
+    /// Counts `bytes`, and returns the estimate.
+    fn add(&mut self, bytes: u64, round_trip: Duration, now: Instant) -> u64 {
+        let elapsed = now - self.period_start;
+        if elapsed >= 2 * round_trip {
+            *self = InputRate::new(now);
+        } else if elapsed >= round_trip {
+            self.period_start += round_trip;
+            self.previous_bytes = std::mem::take(&mut self.current_bytes);
+        }
+        self.current_bytes += bytes;
+
+        let overlap = 1.0 - (now - self.period_start).div_duration_f64(round_trip);
+        self.current_bytes + (self.previous_bytes as f64 * overlap) as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rate_covers_one_round_trip_and_forgets_an_idle_time() {
+        let start = Instant::now();
+        let mut rate = InputRate::new(start);
+        let mut add = |bytes, at_ms| {
+            let now = start + Duration::from_millis(at_ms);
+            rate.add(bytes, Duration::from_millis(100), now)
+        };
+
+        assert_eq!(add(1000, 0), 1000);
+        assert_eq!(add(1000, 50), 2000);
+        assert_eq!(add(500, 150), 1500);
+        assert_eq!(add(10, 300), 10);
+    }
+}
