@@ -1,6 +1,6 @@
 //! Entry point: parses the arguments, dispatches the command and returns its exit code.
 
-use falconer::cli::{self, Arguments, Command, Exit, Serve};
+use falconer_cli::{self as cli, Arguments, Command, Exit, Serve};
 use falconer_runtime::{ServeOptions, StartError, logging};
 use std::process::ExitCode;
 

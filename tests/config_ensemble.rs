@@ -1,8 +1,8 @@
 //! Tests of ensemble configuration: zoo.cfg with and without a dynamic file, TOML, warnings and
 //! error messages.
 
-use falconer::config::{
-    ConfigError, ConfigSources, EnsembleConfig, LoadedConfig, SettingFlag, load,
+use falconer_config::{
+    ConfigError, ConfigSources, EnsembleConfig, LoadedSettings, SettingFlag, load,
 };
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -31,21 +31,21 @@ impl ConfigDir {
         path.display().to_string()
     }
 
-    fn load(&self, file: PathBuf) -> Result<LoadedConfig, ConfigError> {
+    fn load(&self, file: PathBuf) -> Result<LoadedSettings, ConfigError> {
         load(&ConfigSources {
             file: Some(file),
             ..ConfigSources::default()
         })
     }
 
-    fn zoo(&self, text: &str) -> Result<LoadedConfig, ConfigError> {
+    fn zoo(&self, text: &str) -> Result<LoadedSettings, ConfigError> {
         self.load(self.write(
             "zoo.cfg",
             &format!("dataDir={}\n{text}", self.0.path().display()),
         ))
     }
 
-    fn toml(&self, text: &str) -> Result<LoadedConfig, ConfigError> {
+    fn toml(&self, text: &str) -> Result<LoadedSettings, ConfigError> {
         self.load(self.write("f.toml", &format!("data.dir = {:?}\n{text}", self.0.path())))
     }
 
@@ -57,11 +57,11 @@ impl ConfigDir {
     }
 }
 
-fn ensemble(loaded: &LoadedConfig) -> &EnsembleConfig {
+fn ensemble(loaded: &LoadedSettings) -> &EnsembleConfig {
     loaded.config.ensemble.as_ref().expect("an ensemble")
 }
 
-fn lines(loaded: &LoadedConfig) -> Vec<String> {
+fn lines(loaded: &LoadedSettings) -> Vec<String> {
     ensemble(loaded)
         .servers
         .iter()
@@ -453,7 +453,7 @@ fn quorum_tls_settings_are_loaded_and_validated() {
         .zoo(&format!("{THREE}{}", stores("missing.pem")))
         .unwrap();
     assert!(
-        loaded.config.links.tls.certificate.is_none()
+        loaded.config.links.certificate.is_none()
             && loaded
                 .warnings
                 .iter()

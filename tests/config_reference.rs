@@ -5,9 +5,9 @@
 //! zookeeper_keys.txt has the page's headings and keys: those in ZooKeeper's administrator's guide,
 //! those that the classes of ZooKeeper 3.9.3 read, and Falconer's own.
 
-use falconer_runtime::config::settings_reference::settings_by_subject;
-use falconer_runtime::config::zoo_reference::{property_exceptions, zoo_key_table};
-use falconer_runtime::config::{
+use falconer_config::settings_reference::settings_by_subject;
+use falconer_config::zoo_reference::{property_exceptions, zoo_key_table};
+use falconer_config::{
     ConfigError, ConfigSources, LoadOptions, LoadedSettings, SETTINGS, load_with,
 };
 use std::os::unix::fs::PermissionsExt;

@@ -2,7 +2,7 @@
 //! that every listener provides every requested protection, and of secrets in output.
 //! tests/interop/configuration/test_field_configs.py makes the comparisons with Java and bash.
 
-use falconer::config::{ConfigSources, LoadOptions, LoadedConfig, SETTINGS, load_with};
+use falconer_config::{ConfigSources, LoadOptions, LoadedSettings, SETTINGS, load_with};
 use std::os::unix::fs::PermissionsExt;
 use tempfile::TempDir;
 
@@ -35,7 +35,7 @@ impl ConfigDir {
     }
 
     /// Loads a file with `-D` flags. Messages are returned without the directory.
-    fn load(&self, name: &str, flags: &[&str], strict: bool) -> Result<LoadedConfig, String> {
+    fn load(&self, name: &str, flags: &[&str], strict: bool) -> Result<LoadedSettings, String> {
         let sources = ConfigSources {
             file: Some(self.0.path().join(name)),
             ..ConfigSources::default()
@@ -47,7 +47,7 @@ impl ConfigDir {
         };
         let shorten = |text: &str| text.replace(&self.expand("DIR/"), "");
         let loaded = load_with(&sources, &options).map_err(|error| shorten(&error.to_string()))?;
-        Ok(LoadedConfig {
+        Ok(LoadedSettings {
             warnings: loaded
                 .warnings
                 .iter()
@@ -58,14 +58,14 @@ impl ConfigDir {
     }
 
     /// Loads a zoo.cfg whose `lines` start at line 2.
-    fn zoo(&self, lines: &str, flags: &[&str]) -> Result<LoadedConfig, String> {
+    fn zoo(&self, lines: &str, flags: &[&str]) -> Result<LoadedSettings, String> {
         self.write("zoo.cfg", &format!("dataDir=DIR/\n{lines}\n"))
             .load("zoo.cfg", flags, false)
     }
 }
 
 #[track_caller]
-fn assert_warns(loaded: &LoadedConfig, part: &str) {
+fn assert_warns(loaded: &LoadedSettings, part: &str) {
     assert!(
         loaded.warnings.iter().any(|warning| warning.contains(part)),
         "{part}: {:?}",
@@ -74,7 +74,7 @@ fn assert_warns(loaded: &LoadedConfig, part: &str) {
 }
 
 #[track_caller]
-fn assert_fails(result: Result<LoadedConfig, String>, part: &str) {
+fn assert_fails(result: Result<LoadedSettings, String>, part: &str) {
     let error = result.map(|loaded| loaded.warnings).expect_err(part);
     assert!(error.contains(part), "{part}: {error}");
 }

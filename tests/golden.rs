@@ -3,13 +3,13 @@
 //! parse must fail with the same error. Corrupt frames must not cause a panic, and every encoded
 //! value must decode again.
 
-use falconer::wire::code::Code;
-use falconer::wire::jute::{JuteReader, write_buffer, write_i32, write_string};
-use falconer::wire::record::{ConnectRequest, ConnectResponse, Stat, xid as xids};
-use falconer::wire::request::{
+use falconer_wire::code::Code;
+use falconer_wire::jute::{JuteReader, write_buffer, write_i32, write_string};
+use falconer_wire::record::{ConnectRequest, ConnectResponse, Stat, xid as xids};
+use falconer_wire::request::{
     AclList, CreateRequest, MultiOps, Request, RequestDecodeError, SetWatches, StringList, opcode,
 };
-use falconer::wire::response::{self, OpResponse, ReplyHeader, Response, WatchEvent};
+use falconer_wire::response::{self, OpResponse, ReplyHeader, Response, WatchEvent};
 use proptest::prelude::*;
 use std::borrow::Cow;
 use std::collections::HashMap;

@@ -1,7 +1,7 @@
 //! Tests of security features with the real binary: an ensemble with TLS on every port,
 //! `falconer tls check`, trust store reloads and the audit log.
 
-use falconer::tls::{client_config, read_store};
+use falconer_auth::tls::{client_config, read_store};
 use rustls::{ClientConnection, StreamOwned};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

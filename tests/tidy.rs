@@ -293,18 +293,40 @@ fn the_client_and_loadgen_do_not_depend_on_the_server() {
     }
 }
 
+/// `UPDATE=1 cargo test --test tidy` rewrites the list.
 #[test]
-fn the_library_exports_no_glob() {
-    for text in [
-        include_str!("../src/lib.rs"),
-        include_str!("../src/compat.rs"),
-    ] {
-        assert_eq!(
-            text.lines()
-                .find(|line| line.contains("falconer_") && line.contains("::*")),
-            None
-        );
+fn log_filters_know_the_modules_that_log() {
+    const LIST: &str = "src/runtime/logging/modules.txt";
+    let logs = |line: &str| {
+        let line = line.replace("tracing::", "");
+        let mut words = line.split(|c: char| !c.is_alphanumeric() && !"_!".contains(c));
+        words.any(|word| ["error!", "warn!", "info!", "debug!", "trace!"].contains(&word))
+    };
+    let mut modules = BTreeSet::new();
+    for (file, text) in all() {
+        let Some(path) = file.strip_prefix("src/").filter(|path| path.contains('/')) else {
+            continue;
+        };
+        if !file.contains("tests") && !file.starts_with("src/sim/") && code(&text).lines().any(logs)
+        {
+            let path = path
+                .trim_end_matches(".rs")
+                .trim_end_matches("/mod")
+                .trim_end_matches("/lib");
+            modules.insert(format!("falconer_{}\n", path.replace('/', "::")));
+        }
     }
+
+    let expected: String = modules.into_iter().collect();
+    let list = Path::new(env!("CARGO_MANIFEST_DIR")).join(LIST);
+    if std::env::var_os("UPDATE").is_some() {
+        fs::write(&list, &expected).unwrap();
+    }
+    assert_eq!(
+        fs::read_to_string(&list).unwrap(),
+        expected,
+        "run `UPDATE=1 cargo test --test tidy`"
+    );
 }
 
 #[test]

@@ -89,7 +89,7 @@ impl IterationBench {
     /// Collects the stats that a shard reports for metrics.
     fn take_stats(&mut self) -> usize {
         let shard = &mut self.server.shards[0];
-        let figures = shard.stats();
+        let figures = shard.report();
         let times = shard.meter().times().to_vec();
         let stages = shard.meter().stages().to_vec();
         let (samples, slowest) = shard.take_samples();

@@ -3,11 +3,11 @@
 //! in place.
 #![no_main]
 
-use falconer::limits::BLOCK_BYTES;
-use falconer::wire::aligned::AlignedBuf;
-use falconer::wire::batch::Batch;
-use falconer::wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
 use falconer_fuzz::sums;
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::batch::Batch;
+use falconer_wire::limits::BLOCK_BYTES;
+use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
 use libfuzzer_sys::fuzz_target;
 
 fn change(change: &ArchivedChange<'_>) -> usize {

@@ -2,7 +2,7 @@
 //! the same configuration.
 #![no_main]
 
-use falconer::config::{ConfigSources, load};
+use falconer_config::{ConfigSources, load};
 use libfuzzer_sys::fuzz_target;
 use std::path::PathBuf;
 

@@ -2,7 +2,7 @@
 //! and allow only known commands.
 #![no_main]
 
-use falconer::admin::fourletter::{Whitelist, argument_bytes};
+use falconer_admin::fourletter::{Whitelist, argument_bytes};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

@@ -2,11 +2,11 @@
 //! garbage) and after it.
 #![no_main]
 
-use falconer::admin::fourletter;
-use falconer::pipeline::bounds::ShardLimits;
-use falconer::pipeline::conn::{ClientConn, ConnPhase, ConnectParams, InputFrame};
-use falconer::pipeline::message::ConnId;
-use falconer::wire::record::ConnectRequest;
+use falconer_admin::fourletter;
+use falconer_core::conn_id::ConnId;
+use falconer_core::shard::bounds::ShardLimits;
+use falconer_core::shard::conn::{ClientConn, ConnPhase, ConnectParams, InputFrame};
+use falconer_wire::record::ConnectRequest;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

@@ -2,9 +2,9 @@
 //! Kerberos principals and rules, and key stores. The first byte selects the decoder.
 #![no_main]
 
-use falconer::pipeline::principals::{self, PrincipalMapper};
-use falconer::pipeline::sasl::{DigestChallenge, SaslUsers, respond};
-use falconer::tls::{
+use falconer_auth::principals::{self, PrincipalMapper};
+use falconer_auth::sasl::{DigestChallenge, SaslUsers, respond};
+use falconer_auth::tls::{
     Certificate, ClientAuth, KeyStore, PeerTlsConfig, TlsAcceptor, TlsPolicy, TlsSession,
     client_config, name, read_store,
 };
@@ -207,7 +207,7 @@ fuzz_target!(|data: &[u8]| {
                 respond(&data[..data.len().min(1000)], "bob", "bobsecret", "0123")
             {
                 assert_eq!(
-                    falconer::pipeline::sasl::user_of(&response).as_deref(),
+                    falconer_auth::sasl::user_of(&response).as_deref(),
                     Some("bob")
                 );
             }

@@ -3,9 +3,9 @@
 //! under a valid checksum.
 #![no_main]
 
-use falconer::wire::record::ConnectRequest;
-use falconer::wire::request::Request;
 use falconer_fuzz::server;
+use falconer_wire::record::ConnectRequest;
+use falconer_wire::request::Request;
 use libfuzzer_sys::fuzz_target;
 
 fn block(lz4: &[u8], plain_bytes: usize) -> Vec<u8> {

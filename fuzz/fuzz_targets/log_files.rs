@@ -3,13 +3,13 @@
 //! error.
 #![no_main]
 
-use falconer::limits::BLOCK_BYTES;
-use falconer::log::disk::Disk;
-use falconer::log::{loss, recovery};
-use falconer::sim::disk::SimDisk;
-use falconer::tree::snapshot::SnapshotLoader;
+use falconer_core::log::disk::Disk;
+use falconer_core::log::{loss, recovery};
+use falconer_core::testing::disk::SimDisk;
+use falconer_core::tree::snapshot::SnapshotLoader;
 use falconer_fuzz::input::Input;
 use falconer_fuzz::{history, sums};
+use falconer_wire::limits::BLOCK_BYTES;
 use libfuzzer_sys::fuzz_target;
 
 thread_local! {

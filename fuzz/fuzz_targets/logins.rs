@@ -2,9 +2,9 @@
 //! must survive a round trip.
 #![no_main]
 
-use falconer::config::SaslLogin;
-use falconer::config::jaas::{BadJaas, client_login, logins};
-use falconer::pipeline::sasl::SaslUsers;
+use falconer_auth::sasl::SaslUsers;
+use falconer_config::SaslLogin;
+use falconer_config::jaas::{BadJaas, client_login, logins};
 use libfuzzer_sys::fuzz_target;
 
 fn quoted(text: &str) -> String {

@@ -2,12 +2,12 @@
 //! decoded both as one record and as a stream. A record that decodes must survive a round trip.
 #![no_main]
 
-use falconer::client::{ClientEvent, ClientSession, SessionTicket};
-use falconer::wire::extension::opcode;
-use falconer::wire::jute::JuteReader;
-use falconer::wire::record::ConnectResponse;
-use falconer::wire::request::Request;
-use falconer::wire::response::{ReplyHeader, Response, WatchEvent};
+use falconer_client::{ClientEvent, ClientSession, SessionTicket};
+use falconer_wire::extension::opcode;
+use falconer_wire::jute::JuteReader;
+use falconer_wire::record::ConnectResponse;
+use falconer_wire::request::Request;
+use falconer_wire::response::{ReplyHeader, Response, WatchEvent};
 use libfuzzer_sys::fuzz_target;
 
 /// Maps a byte to an opcode. The four highest values stand for the extension opcodes whose

@@ -2,8 +2,8 @@
 //! and survive a round trip.
 #![no_main]
 
-use falconer::wire::extension::ExtensionRequest;
-use falconer::wire::request::Request;
+use falconer_wire::extension::ExtensionRequest;
+use falconer_wire::request::Request;
 use libfuzzer_sys::fuzz_target;
 
 fn walk(request: &Request<'_>) -> usize {

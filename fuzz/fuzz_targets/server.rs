@@ -4,15 +4,15 @@
 //! on its connection, requests, watches or ephemeral nodes.
 #![no_main]
 
-use falconer::server::solo::{SoloClient, SoloServer};
-use falconer::wire::code::Code;
-use falconer::wire::create_mode::CreateMode;
-use falconer::wire::extension::{ChildFilter, ChildrenPageRequest, ExtensionRequest};
-use falconer::wire::jute::JuteReader;
-use falconer::wire::request::{AclList, CreateRequest, MultiOps, OPEN_ACL, Request};
-use falconer::wire::response::ReplyHeader;
 use falconer_fuzz::input::Input;
 use falconer_fuzz::server::{self, SHARDS};
+use falconer_solo::{SoloClient, SoloServer};
+use falconer_wire::code::Code;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::extension::{ChildFilter, ChildrenPageRequest, ExtensionRequest};
+use falconer_wire::jute::JuteReader;
+use falconer_wire::request::{AclList, CreateRequest, MultiOps, OPEN_ACL, Request};
+use falconer_wire::response::ReplyHeader;
 use libfuzzer_sys::fuzz_target;
 use std::borrow::Cow;
 
@@ -72,7 +72,7 @@ impl Bystander {
         );
         let mut acl = vec![0, 0, 0, 1, 0, 0, 0, 31];
         for text in ["auth", ""] {
-            falconer::wire::jute::write_string(&mut acl, text);
+            falconer_wire::jute::write_string(&mut acl, text);
         }
         let acl = AclList::from_encoded(&acl).expect("a list of one");
         let persistent = CreateMode::Persistent;

@@ -2,11 +2,11 @@
 //! corrected if the first byte is even.
 #![no_main]
 
-use falconer::log::disk::Disk;
-use falconer::log::snapshot;
-use falconer::sim::disk::SimDisk;
-use falconer::wire::zxid::Zxid;
+use falconer_core::log::disk::Disk;
+use falconer_core::log::snapshot;
+use falconer_core::testing::disk::SimDisk;
 use falconer_fuzz::{history, sums};
+use falconer_wire::zxid::Zxid;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

@@ -2,11 +2,11 @@
 //! checksums are corrected.
 #![no_main]
 
-use falconer::limits::BLOCK_BYTES;
-use falconer::log::disk::Disk;
-use falconer::log::superblock::{COPIES, FILES, Superblock};
-use falconer::sim::disk::SimDisk;
+use falconer_core::log::disk::Disk;
+use falconer_core::log::superblock::{COPIES, FILES, Superblock};
+use falconer_core::testing::disk::SimDisk;
 use falconer_fuzz::sums;
+use falconer_wire::limits::BLOCK_BYTES;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

@@ -2,8 +2,8 @@
 //! counts, and survive a round trip.
 #![no_main]
 
-use falconer::tree::TreeState;
-use falconer::tree::snapshot::SnapshotLoader;
+use falconer_core::tree::TreeState;
+use falconer_core::tree::snapshot::SnapshotLoader;
 use falconer_fuzz::history;
 use libfuzzer_sys::fuzz_target;
 

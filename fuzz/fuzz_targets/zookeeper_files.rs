@@ -2,9 +2,9 @@
 //! must contain every node.
 #![no_main]
 
-use falconer::tree::snapshot::SnapshotLoader;
-use falconer::zookeeper::{ZkDataFiles, ZkTreeRecords, load};
+use falconer_core::tree::snapshot::SnapshotLoader;
 use falconer_fuzz::sums::{zookeeper_log, zookeeper_snapshot};
+use falconer_zookeeper::{ZkDataFiles, ZkTreeRecords, load};
 use libfuzzer_sys::fuzz_target;
 use std::convert::Infallible;
 use std::io::{Cursor, Read};

@@ -3,15 +3,15 @@
 //! sessions.
 #![no_main]
 
-use falconer::pipeline::learners::ZkLearnersConfig;
-use falconer::pipeline::message::ConnId;
-use falconer::server::solo::SoloServer;
-use falconer::wire::create_mode::CreateMode;
-use falconer::wire::request::{CreateRequest, OPEN_ACL, Request};
-use falconer::zookeeper::ZkInput;
-use falconer::zookeeper::election::{ElectionGreeting, read_notification};
-use falconer::zookeeper::packet::ZkLearnerPacket;
+use falconer_core::conn_id::ConnId;
 use falconer_fuzz::server;
+use falconer_solo::SoloServer;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
+use falconer_zookeeper::ZkInput;
+use falconer_zookeeper::election::{ElectionGreeting, read_notification};
+use falconer_zookeeper::learners::ZkLearnersConfig;
+use falconer_zookeeper::packet::ZkLearnerPacket;
 use libfuzzer_sys::fuzz_target;
 
 const CONFIG: ZkLearnersConfig = ZkLearnersConfig {

@@ -2,7 +2,7 @@
 //! position must never decrease.
 #![no_main]
 
-use falconer::zookeeper::{ZkFollower, ZkInput, ZkLeaderPacket, read_streamed};
+use falconer_zookeeper::{ZkFollower, ZkInput, ZkLeaderPacket, read_streamed};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

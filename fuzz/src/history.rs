@@ -3,18 +3,18 @@
 //! input.
 
 use crate::server;
-use falconer::limits::BLOCK_BYTES;
-use falconer::log::disk::Disk;
-use falconer::log::recovery::{self, FormatOptions};
-use falconer::log::segment::file_name;
-use falconer::log::snapshot::{SnapshotFile, SnapshotPointer};
-use falconer::log::{Journal, JournalEffect, LogConfig};
-use falconer::sim::disk::SimDisk;
-use falconer::tree::snapshot::SnapshotEncoder;
-use falconer::tree::{ApplyOptions, ApplyOutput, TreeState};
-use falconer::wire::aligned::AlignedBuf;
-use falconer::wire::batch::{Batch, LogPosition};
-use falconer::wire::request::{CreateRequest, OPEN_ACL, Request};
+use falconer_core::log::disk::Disk;
+use falconer_core::log::recovery::{self, FormatOptions};
+use falconer_core::log::segment::file_name;
+use falconer_core::log::snapshot::{SnapshotFile, SnapshotPointer};
+use falconer_core::log::{Journal, JournalEffect, LogConfig};
+use falconer_core::testing::disk::SimDisk;
+use falconer_core::tree::snapshot::SnapshotEncoder;
+use falconer_core::tree::{ApplyOptions, ApplyOutput, TreeState};
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::batch::{Batch, LogPosition};
+use falconer_wire::limits::BLOCK_BYTES;
+use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
 
 const SEGMENT_BYTES: u64 = 16 * BLOCK_BYTES as u64;
 pub const CLUSTER: u128 = 1;

@@ -5,28 +5,29 @@
 //! harness behaves like a correct event loop, so only the peers are faulty. A closed link reopens
 //! immediately. Peers sometimes respond correctly, so that scripts reach deep states.
 
-use falconer::log::EpochPromise;
-use falconer::log::snapshot::SnapshotPointer;
-use falconer::pipeline::committed::CommittedBatch;
-use falconer::pipeline::message::{ConnId, ToSequencer, next_record};
-use falconer::pipeline::node::{Sequencer, SequencerConfig, SequencerEffect};
-use falconer::pipeline::replica::{ConnectionCounts, Shard, ShardAction, ShardConfig};
-use falconer::sim::lies::{self, ProtocolFacts};
-use falconer::tree::snapshot::{SnapshotEncoder, SnapshotLoader};
-use falconer::tree::{TreeState, TreeView};
-use falconer::wire::aligned::AlignedBuf;
-use falconer::wire::batch::{Batch, BatchBuilder, LogPosition};
-use falconer::wire::create_mode::CreateMode;
-use falconer::wire::raw_batch::RawBatch;
-use falconer::wire::record::ConnectRequest;
-use falconer::wire::request::{CreateRequest, OPEN_ACL, Request};
-use falconer::wire::txn::{Op, Origin, Txn};
-use falconer::wire::version;
-use falconer::wire::zxid::Zxid;
-use falconer::zab::message::{PeerMessage, SyncMode, frame_len};
-use falconer::zab::quorum::Ensemble;
-use falconer::zab::{RoleStatus, ZabConfig, ZabEffect, ZabStartState};
+use falconer_core::conn_id::ConnId;
+use falconer_core::handoff::committed::CommittedBatch;
+use falconer_core::handoff::message::{ToSequencer, next_record};
+use falconer_core::log::EpochPromise;
+use falconer_core::log::snapshot::SnapshotPointer;
 use falconer_core::pipeline::assembly::ServerOptions;
+use falconer_core::sequencer::{Sequencer, SequencerConfig, SequencerEffect};
+use falconer_core::shard::{ConnectionCounts, Shard, ShardAction, ShardConfig};
+use falconer_core::tree::snapshot::{SnapshotEncoder, SnapshotLoader};
+use falconer_core::tree::{TreeState, TreeView};
+use falconer_core::zab::message::{PeerMessage, SyncMode, frame_len};
+use falconer_core::zab::quorum::Ensemble;
+use falconer_core::zab::{RoleStatus, ZabConfig, ZabEffect, ZabStartState};
+use falconer_sim::faulty_peer::{self, ProtocolFacts};
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::batch::{Batch, BatchBuilder, LogPosition};
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::raw_batch::RawBatch;
+use falconer_wire::record::ConnectRequest;
+use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
+use falconer_wire::txn::{Op, Origin, Txn};
+use falconer_wire::version;
+use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -226,15 +227,16 @@ impl Member {
                     if let (RoleStatus::Following { leader, .. }, Some(last)) =
                         (self.sequencer.role_status(), self.log.last())
                     {
-                        let frame = lies::invent_history(&self.known, last.position(), &mut |n| {
-                            choose(n).unwrap_or(0)
-                        });
+                        let frame =
+                            faulty_peer::invent_history(&self.known, last.position(), &mut |n| {
+                                choose(n).unwrap_or(0)
+                            });
                         self.on_peer_bytes(leader, &frame);
                     }
                 }
                 _ => {
                     let peer = OTHERS[choose(OTHERS.len()).unwrap_or(0)];
-                    let frame = lies::invent(&self.known, &mut |n| choose(n).unwrap_or(0));
+                    let frame = faulty_peer::invent(&self.known, &mut |n| choose(n).unwrap_or(0));
                     self.on_peer_bytes(peer, &frame);
                 }
             }

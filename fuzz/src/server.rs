@@ -1,13 +1,13 @@
 //! A standalone server for fuzz targets, with two shards and default limits, and checks of the
 //! bounds that no client may break.
 
-use falconer::limits::{OUTPUT_BYTES_MAX, PENDING_REQUESTS_MAX, SUBMITS_BYTES_MAX};
-use falconer::pipeline::auth::AuthConfig;
-use falconer::pipeline::node::{ReapConfig, SequencerConfig};
-use falconer::pipeline::prepare::PrepareConfig;
-use falconer::pipeline::replica::{Shard, ShardConfig};
-use falconer::server::solo::{SoloClient, SoloConfig, SoloServer};
-use falconer::tree::TreeState;
+use falconer_core::acl::AuthConfig;
+use falconer_core::prepare::PrepareConfig;
+use falconer_core::sequencer::{ReapConfig, SequencerConfig};
+use falconer_core::shard::{Shard, ShardConfig};
+use falconer_core::tree::TreeState;
+use falconer_solo::{SoloClient, SoloConfig, SoloServer};
+use falconer_wire::limits::{OUTPUT_BYTES_MAX, PENDING_REQUESTS_MAX, SUBMITS_BYTES_MAX};
 
 pub const SHARDS: usize = 2;
 /// The timeout of every session.
@@ -39,7 +39,7 @@ pub fn start(cluster: u128, keeps_batches: bool) -> SoloServer {
         auth,
         session_timeout_ms_min: 4000,
         session_timeout_ms_max: TIMEOUT_MS,
-        word_argument: falconer::admin::fourletter::argument_bytes,
+        word_argument: falconer_admin::fourletter::argument_bytes,
         ..ShardConfig::default()
     };
     SoloServer::start(SoloConfig {

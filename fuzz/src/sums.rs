@@ -2,7 +2,7 @@
 //! reaches the decoders. The offsets are those of `docs/internals/data-files.md`.
 
 use crc32c::{crc32c, crc32c_append};
-use falconer::wire::batch::LOCAL_HEADER_BYTES;
+use falconer_wire::batch::LOCAL_HEADER_BYTES;
 use simd_adler32::adler32;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 

@@ -313,10 +313,6 @@ impl XorShiftRng {
     }
 }
 
-// The names of release 0.1.0.
-#[doc(hidden)]
-pub use {NodePaths as Paths, SizeDistribution as Sizes, XorShiftRng as Dice};
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -121,7 +121,6 @@ impl TreeLookup {
     }
 
     /// Like [`TreeLookup::answer`], without the watchers.
-    #[doc(hidden)]
     pub fn to_json(&self, replies: &[Vec<u8>]) -> Result<Value, HttpResponse> {
         let mut records = Vec::new();
         for (request, reply) in self.requests().iter().zip(replies) {
@@ -205,7 +204,6 @@ pub(super) fn stat_json(stat: &Stat) -> Value {
 }
 
 /// Returns the kind of a node with this owner field, and its TTL in milliseconds if it has one.
-#[doc(hidden)]
 pub fn kind(owner: i64) -> (Value, Value) {
     let (kind, ttl_ms) = match NodeOwner::of(owner) {
         NodeOwner::None => ("persistent", None),
@@ -223,7 +221,6 @@ pub type ServerResponses<T> = Vec<(u16, Result<T, String>)>;
 #[derive(Default, Serialize)]
 pub struct MergedResponse<T> {
     #[serde(flatten)]
-    #[doc(hidden)]
     pub answer: T,
     pub(super) silent: Vec<UnresponsiveServer>,
 }

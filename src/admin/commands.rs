@@ -19,9 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// An AdminServer command.
 pub struct AdminCommand {
     /// Name and aliases. Responses carry the first.
-    #[doc(hidden)]
     pub names: &'static [&'static str],
-    #[doc(hidden)]
     pub right: Right,
     /// The four-letter command that collects the same stats and has the same side effects.
     pub word: [u8; 4],
@@ -54,7 +52,6 @@ const fn command(
     }
 }
 
-#[doc(hidden)]
 pub static COMMANDS: [AdminCommand; 29] = [
     command(
         &["configuration", "conf", "config"],
@@ -158,7 +155,6 @@ impl AdminCommand {
     }
 
     /// Returns the JSON response.
-    #[doc(hidden)]
     pub fn respond(&self, stats: &ServerStats) -> String {
         if !stats.serving && !matches!(&self.word, b"ruok" | b"envi" | b"gtmk" | b"stmk") {
             return failed(
@@ -214,7 +210,6 @@ pub fn failed(command: &str, why: &str) -> String {
     page(command, Map::new(), why.into())
 }
 
-#[doc(hidden)]
 pub fn unknown(name: &str) -> String {
     failed(name, &format!("Unknown command: {name}"))
 }

@@ -4,7 +4,6 @@
 //! The output matches ZooKeeper's byte for byte, including the whitelist error, because scripts and
 //! dashboards parse it.
 
-#[doc(hidden)]
 pub use falconer_config::fourletter::{COMMANDS, PEER_STATUS};
 pub use falconer_config::fourletter::{STATUS, Whitelist};
 
@@ -37,9 +36,7 @@ pub const WATCHERS: [u8; 4] = *b"wnod";
 
 /// Keeper's commands that move the leadership to this server, and away from it. The admin thread
 /// executes them.
-#[doc(hidden)]
 pub const REQUEST_LEADERSHIP: [u8; 4] = *b"rqld";
-#[doc(hidden)]
 pub const YIELD_LEADERSHIP: [u8; 4] = *b"ydld";
 
 /// Commands that servers send each other for the console. Clients need the whitelist for them.
@@ -85,7 +82,6 @@ pub fn answer(word: [u8; 4], allowed: Whitelist, stats: &ServerStats) -> String 
 }
 
 /// Like [`answer`], with the features that `ftfl` reports.
-#[doc(hidden)]
 pub fn answer_with(
     word: [u8; 4],
     allowed: Whitelist,

@@ -55,7 +55,6 @@ pub struct StatsHistory {
 
 impl StatsHistory {
     /// Records the current stats and drops expired entries.
-    #[doc(hidden)]
     pub fn record(&mut self, stats: &ServerStats) {
         let now = HistorySample::of(stats.uptime_ms, &stats.totals);
         if let Some(last) = self.samples.back() {

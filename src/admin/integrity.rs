@@ -7,7 +7,6 @@ use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
 
 /// Name of the file in the data directory that holds the [`RepairRecord`].
-#[doc(hidden)]
 pub const REPAIR_FILE: &str = "repairs.json";
 /// How long a repair is reported as a problem.
 const REPAIR_WARNING_MS: i64 = 24 * 3_600_000;
@@ -45,7 +44,6 @@ pub struct RepairRecord {
 }
 
 impl IntegrityStatus {
-    #[doc(hidden)]
     pub fn of(stats: &IntegrityStats, last_repair: Option<RepairRecord>) -> IntegrityStatus {
         let IntegrityStats {
             scrubs_passed,

@@ -40,7 +40,6 @@ pub struct ConnectedSession {
 
 impl SessionList {
     /// Lists the sessions connected to this server.
-    #[doc(hidden)]
     pub fn connected(stats: &ServerStats) -> SessionList {
         let DetailedList { total, sessions } = DetailedList::connected(stats);
         let sessions = sessions.into_iter().map(|session| session.base).collect();
@@ -137,7 +136,6 @@ struct DetailedSession {
 
 /// A member's response to `wses`.
 #[derive(Default, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct MemberSessions {
     #[serde(flatten)]
     list: DetailedList,
@@ -147,7 +145,6 @@ pub struct MemberSessions {
 }
 
 impl MemberSessions {
-    #[doc(hidden)]
     pub fn of(stats: &ServerStats) -> MemberSessions {
         let list = DetailedList::connected(stats);
         let connected: BTreeSet<i64> = stats
@@ -172,7 +169,6 @@ impl MemberSessions {
         }
     }
 
-    #[doc(hidden)]
     pub fn merge(&mut self, other: MemberSessions) {
         self.list.merge(other.list);
         self.unlisted_owners.extend(other.unlisted_owners);
@@ -181,7 +177,6 @@ impl MemberSessions {
 
 /// The response of `/api/sessions`.
 #[derive(Serialize)]
-#[doc(hidden)]
 pub struct EnsembleSessions {
     #[serde(flatten)]
     connected: DetailedList,
@@ -209,7 +204,6 @@ impl EnsembleSessions {
     /// `views` are the tree before and after the members were queried: a session that began or
     /// ended in between is not disconnected. `has_learners` is true if ZooKeeper servers may hold
     /// connections too.
-    #[doc(hidden)]
     pub fn of(
         members: MergedResponse<MemberSessions>,
         views: Option<(&TreeView, &TreeView)>,
@@ -264,7 +258,6 @@ impl EnsembleSessions {
         }
     }
 
-    #[doc(hidden)]
     pub fn paths_mut(&mut self) -> impl Iterator<Item = &mut String> {
         let connected = self
             .connected

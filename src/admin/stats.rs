@@ -134,7 +134,6 @@ pub struct ServerStats {
     pub disks: Vec<DiskUsage>,
     pub memory: MemoryUsage,
     pub memory_parts: MemoryParts,
-    #[doc(hidden)]
     pub resources: ResourceStats,
     pub open_files: u64,
     pub open_files_max: u64,
@@ -217,7 +216,6 @@ impl ServerStats {
 
     /// Merges the per-namespace stats under one label, because their keys are the names of
     /// top-level nodes.
-    #[doc(hidden)]
     pub fn hide_namespaces(&mut self) {
         let traffic = std::mem::take(&mut self.namespaces)
             .into_values()
@@ -400,7 +398,6 @@ impl MemoryParts {
 
 /// The limits of the resource plan, the shortages that the server has met, and the load of its
 /// threads.
-#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ResourceStats {
     pub(crate) threads: ThreadLoads,

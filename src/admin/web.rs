@@ -84,7 +84,6 @@ pub enum AdminDownload {
 
 /// A console file embedded in the binary.
 pub struct ConsoleAsset {
-    #[doc(hidden)]
     pub path: &'static str,
     content_type: &'static str,
     body: &'static str,
@@ -100,7 +99,6 @@ macro_rules! asset {
     };
 }
 
-#[doc(hidden)]
 pub static CONSOLE: [ConsoleAsset; 21] = [
     asset!("/", "index.html", "text/html"),
     asset!("/console/falcon.svg", "falcon.svg", "image/svg+xml"),
@@ -136,7 +134,6 @@ pub static CONSOLE: [ConsoleAsset; 21] = [
 impl Page {
     /// Parses a URL of release 0.1.0. Only library users need this. `commands` is the base path of
     /// the AdminServer commands.
-    #[doc(hidden)]
     pub fn of(path: &str, query: &str, commands: &str) -> Option<Page> {
         if let Some(rest) = path.strip_prefix(commands) {
             match rest.strip_prefix('/') {
@@ -186,7 +183,6 @@ impl Page {
         })
     }
 
-    #[doc(hidden)]
     pub fn command(name: &str, query: &str) -> Page {
         let Some(command) = AdminCommand::find(name) else {
             return Page::Failed(name.into(), format!("Unknown command: {name}"));
@@ -241,7 +237,6 @@ impl Page {
 
     /// Returns true if a loopback listener serves this route only to requests that name a loopback
     /// host. Probes and metrics are exempt.
-    #[doc(hidden)]
     pub fn is_private(&self) -> bool {
         !matches!(self, Page::Live | Page::Ready | Page::Metrics)
     }
@@ -256,7 +251,6 @@ impl Page {
     ///
     /// Panics for routes that the runtime handles: ensemble-wide data, the tree, identity, the log
     /// filter and downloads.
-    #[doc(hidden)]
     pub fn respond(&self, stats: &ServerStats, silent_ms: u64, commands: &str) -> HttpResponse {
         match self {
             Page::Console(asset) => HttpResponse {
@@ -301,12 +295,10 @@ impl Page {
     }
 }
 
-#[doc(hidden)]
 pub fn not_found() -> HttpResponse {
     HttpResponse::text(404, "not found\n")
 }
 
-#[doc(hidden)]
 pub fn children_lookup(query: &str) -> TreeLookup {
     let limit = parameter(query, "limit").parse().unwrap_or(i32::MAX);
     TreeLookup::Children {
@@ -316,7 +308,6 @@ pub fn children_lookup(query: &str) -> TreeLookup {
     }
 }
 
-#[doc(hidden)]
 pub fn search_limit(query: &str) -> usize {
     parameter(query, "limit")
         .parse()
@@ -325,7 +316,6 @@ pub fn search_limit(query: &str) -> usize {
 }
 
 /// Parses the parameter `after`, a batch boundary written as `ZXID-CHAIN`, both in hex.
-#[doc(hidden)]
 pub fn log_position(query: &str) -> Option<LogPosition> {
     let text = parameter(query, "after");
     let (zxid, chain) = text.split_once('-')?;
@@ -336,7 +326,6 @@ pub fn log_position(query: &str) -> Option<LogPosition> {
 }
 
 /// Returns the percent-decoded value of a query parameter, or an empty string if it is absent.
-#[doc(hidden)]
 pub fn parameter(query: &str, name: &str) -> String {
     let value = query
         .split('&')

@@ -74,7 +74,6 @@ static ALL: [DigestAlgorithm; 12] = [
 ];
 
 impl DigestAlgorithm {
-    #[doc(hidden)]
     pub fn all() -> impl Iterator<Item = DigestAlgorithm> {
         ALL.iter().copied()
     }

@@ -4,7 +4,6 @@
 //! Only [`gssapi`] calls the operating system. The other modules transform bytes, and the caller
 //! does the I/O.
 
-mod compat;
 pub mod digest;
 pub mod gssapi;
 pub mod kerberos;

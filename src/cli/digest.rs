@@ -7,8 +7,8 @@ use crate::error::CliError;
 use crate::{Exit, print};
 use clap::Args;
 use falconer_auth::digest::{self, DigestAlgorithm};
+use falconer_config::{ConfigError, ConfigSources};
 use falconer_core::acl::digest_id;
-use falconer_runtime::config::{self, ConfigError, ConfigSources};
 use falconer_runtime::logging::stderr_line;
 use std::io::{self, IsTerminal, Read};
 use std::path::PathBuf;
@@ -88,13 +88,13 @@ impl Digest {
         let Some(file) = &self.config else {
             return Ok((self.algorithm.unwrap_or(digest::DEFAULT), self.toml));
         };
-        let loaded = config::load(&ConfigSources {
+        let loaded = falconer_config::load(&ConfigSources {
             file: Some(file.clone()),
             ..ConfigSources::default()
         })?;
         Ok((
             loaded.config.digest_auth.algorithm,
-            config::is_toml(file, &config::read(file)?),
+            falconer_config::is_toml(file, &falconer_config::read(file)?),
         ))
     }
 }

@@ -11,7 +11,7 @@ use crate::output::print;
 use crate::terminal::LineWidth;
 use crate::terminal::table::aligned;
 use clap::Args;
-use falconer_runtime::config::Settings;
+use falconer_config::Settings;
 use falconer_runtime::probe;
 use falconer_runtime::resources::{ResourcePlan, SystemLimits};
 use falconer_runtime::{EPOLL_COST, Machine, ThreadPlacement, locked_memory};

@@ -9,12 +9,12 @@ use crate::output::print;
 use crate::storage::private_files::{self, Unfinished};
 use crate::{Exit, Serve};
 use clap::Args;
+use falconer_config::Settings;
 use falconer_core::log::recovery::{self, RecoveredLog, RecoveryError};
 use falconer_core::log::{disk::Disk, segment};
 use falconer_core::pipeline::load_state;
 use falconer_core::tree::TreeView;
 use falconer_core::zab::quorum::Ensemble;
-use falconer_runtime::config::{self, Settings};
 use falconer_runtime::hash_seed;
 use falconer_runtime::logging::stderr_line;
 use falconer_runtime::os::files::FileDisk;
@@ -163,7 +163,7 @@ impl Export {
             config: self.config.clone(),
             ..Serve::default()
         };
-        let Settings { data, ensemble, .. } = config::load(&serve.sources())
+        let Settings { data, ensemble, .. } = falconer_config::load(&serve.sources())
             .map_err(|error| error.to_string())?
             .config;
         match ensemble {

@@ -9,7 +9,6 @@
 mod backup;
 mod client;
 mod commands;
-mod compat;
 mod connection;
 mod digest;
 pub mod doctor;
@@ -38,7 +37,6 @@ pub use client::Client;
 pub use connection::{ConsumerError, FeedConsumer, FeedOptions};
 pub use digest::{Digest, run as digest};
 pub use doctor::{Doctor, run as doctor};
-#[doc(hidden)]
 pub use ensemble::ensemble_with;
 pub use ensemble::{Ensemble, run as ensemble};
 pub use export::{Export, run as export};
@@ -49,9 +47,7 @@ pub use login::SaslClientExchange;
 pub use mirror::{Mirror, run as mirror};
 pub use output::print;
 pub use recipes::{Elect, Lock, MemberArgs, QueueArgs, WatchArgs, run as hold};
-#[doc(hidden)]
 pub use recover::recover_with;
-#[doc(hidden)]
 pub use recover::survivor::RebuildOptions;
 pub use recover::{Recover, run as recover};
 pub use serve::{Serve, ServeFlags};
@@ -63,7 +59,6 @@ pub use tls::check::{TlsCommand, run as tls};
 pub use tls_options::TlsOptions;
 pub use top::{TopArguments, run as top};
 
-#[doc(hidden)]
 pub use {
     duration::parse_duration, falconer_host::table::markdown_table,
     falconer_host::version::set_commit, login::start_sasl,
@@ -126,13 +121,11 @@ impl Arguments {
     }
 
     /// Returns the flags of `recover` that [`Recover`] lacks.
-    #[doc(hidden)]
     pub fn rebuild_options(&self) -> RebuildOptions {
         self.rebuild_options
     }
 
     /// Returns the flag of `ensemble` that [`Ensemble`] lacks.
-    #[doc(hidden)]
     pub fn ensemble_profile(&self) -> Option<String> {
         self.ensemble_profile.clone()
     }

@@ -2,11 +2,11 @@
 
 use crate::terminal::table::aligned;
 use clap::Args;
+use falconer_config::{
+    ConfigError, ConfigSources, LoadOptions, LoadedSettings, Password, SettingFlag, Settings,
+};
 use falconer_core::log::superblock::{self, Superblock};
 use falconer_runtime::ThreadPlacement;
-use falconer_runtime::config::{
-    self, ConfigError, ConfigSources, LoadOptions, LoadedSettings, Password, SettingFlag, Settings,
-};
 use falconer_runtime::os::files::ReadOnlyDisk;
 use std::path::{Path, PathBuf};
 
@@ -68,7 +68,6 @@ pub struct ServeFlags {
 impl Serve {
     /// Loads and validates the configuration that the server starts with. A server whose list has
     /// been shortened to itself, or omits it, starts as a member while its data still names peers.
-    #[doc(hidden)]
     pub fn load_settings(&self) -> Result<LoadedSettings, ConfigError> {
         let options = LoadOptions {
             properties: self.settings.properties.clone(),
@@ -76,7 +75,7 @@ impl Serve {
             has_peers: false,
         };
         let as_member = || {
-            config::load_with(
+            falconer_config::load_with(
                 &self.sources(),
                 &LoadOptions {
                     has_peers: true,
@@ -84,7 +83,7 @@ impl Serve {
                 },
             )
         };
-        let mut loaded = match config::load_with(&self.sources(), &options) {
+        let mut loaded = match falconer_config::load_with(&self.sources(), &options) {
             Ok(loaded)
                 if loaded.config.ensemble.is_none() && has_seen_peers(&loaded.config.data.dir) =>
             {
@@ -108,7 +107,6 @@ impl Serve {
 
     /// Returns the output of `--check`: the settings as TOML, then the placement of the threads on
     /// this machine as comments.
-    #[doc(hidden)]
     pub fn describe(config: &Settings) -> String {
         let machine = config.machine();
         let placement = ThreadPlacement::plan(&machine, config);
@@ -164,7 +162,6 @@ impl Serve {
     /// Returns the `import` command to suggest when the data directory holds ZooKeeper data. With
     /// several voters it asks for all their directories, since one server may lack acknowledged
     /// writes.
-    #[doc(hidden)]
     pub fn suggest_import(&self, config: &Settings) -> String {
         let mut command = "falconer import".to_string();
         let words = [
@@ -203,7 +200,7 @@ fn check_for_keeper_data(Settings { data, .. }: &Settings) -> Result<(), ConfigE
     match [&*data.dir, &data.log_dir]
         .into_iter()
         .chain(storage)
-        .find_map(config::find_keeper_data)
+        .find_map(falconer_config::find_keeper_data)
         .filter(|_| is_new())
     {
         Some(file) => Err(ConfigError::Relation(format!(

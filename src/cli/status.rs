@@ -8,12 +8,12 @@ use crate::output::{counted, print};
 use crate::terminal::LineWidth;
 use crate::tls_options::TlsOptions;
 use clap::Args;
-use falconer_runtime::admin::findings::{
+use falconer_admin::findings::{
     Finding, Severity, SurveyError, SurveyedServer, is_lone_rival, verdict,
 };
-use falconer_runtime::admin::report::EnsembleReport;
-use falconer_runtime::admin::status::{DiskUsage, LearnerStatus, ServerStatus};
-use falconer_runtime::admin::stop_check::{SURVEY_PAUSE, StopCheck};
+use falconer_admin::report::EnsembleReport;
+use falconer_admin::status::{DiskUsage, LearnerStatus, ServerStatus};
+use falconer_admin::stop_check::{SURVEY_PAUSE, StopCheck};
 use falconer_runtime::logging::{Escaped, stderr_line};
 use falconer_runtime::survey::{self, BUSY_TIMEOUT, SurveyOptions};
 use falconer_wire::members::decode_optional_id;

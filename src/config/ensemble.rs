@@ -33,7 +33,6 @@ pub struct EnsembleConfig {
 
 /// Where a server saves the membership after a reconfiguration.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[doc(hidden)]
 pub enum MembershipPath {
     /// The file that `dynamicConfigFile` names.
     Dynamic(PathBuf),
@@ -63,7 +62,6 @@ impl EnsembleConfig {
         Members::new(listed, 0).expect("the membership was validated on load")
     }
 
-    #[doc(hidden)]
     pub fn membership_path(&self) -> Option<&MembershipPath> {
         self.membership_path.as_ref()
     }
@@ -71,7 +69,6 @@ impl EnsembleConfig {
     /// Returns this configuration with `members` as its servers. This server keeps its configured
     /// addresses, and is an observer if `members` does not list it. Fails with the reason if a
     /// server could not start from the result.
-    #[doc(hidden)]
     pub fn with_members(&self, members: &Members) -> Result<EnsembleConfig, String> {
         let id = self.own().id;
         let (observer, weight, group) = members
@@ -123,7 +120,6 @@ impl EnsembleConfig {
     /// Returns where this server also listens if its list omits it: at its `line` in the
     /// membership. Other omitted members have no other way to reach it, and an election may need
     /// all voters.
-    #[doc(hidden)]
     pub fn former_places<'a>(&self, line: &'a ServerConfig) -> Vec<(&'a str, u16)> {
         if self.is_unlisted && (self.authenticates || is_on_loopback(line)) {
             self.places_of(line)

@@ -102,7 +102,6 @@ impl Whitelist {
 
     /// Returns the whitelist that applies while clients must authenticate: `*` does not include the
     /// commands that print paths or move the leadership.
-    #[doc(hidden)]
     pub fn with_enforced_authentication(self) -> Whitelist {
         let harmless = COMMANDS
             .iter()

@@ -10,37 +10,30 @@
 mod accounts;
 mod builder;
 mod choices;
-pub mod compat;
 mod defaults;
 mod ensemble;
 
-#[doc(hidden)]
 pub mod fourletter;
 mod keeper;
 mod known;
 mod links;
 mod load;
 mod membership;
-#[doc(hidden)]
 pub mod placement;
 mod printing;
 mod protections;
-#[doc(hidden)]
 pub mod reported;
-#[doc(hidden)]
 pub mod rights;
 mod secret;
 mod sections;
 mod setting;
 mod settings;
-#[doc(hidden)]
 pub mod settings_reference;
 mod shell_flow;
 mod shell_script;
 mod spelling;
 mod syntax;
 mod system_properties;
-#[doc(hidden)]
 pub mod thread_names;
 mod toml_file;
 mod toml_rates;
@@ -49,7 +42,6 @@ mod validate;
 mod values;
 mod zoo;
 mod zoo_property;
-#[doc(hidden)]
 pub mod zoo_reference;
 mod zoo_values;
 
@@ -68,7 +60,6 @@ pub use settings::*;
 pub use settings_reference::settings_table;
 pub use text_file::{is_toml, mistake, read};
 pub use tls::{TlsError, TlsFiles, TlsSettings};
-#[doc(hidden)]
 pub use {ensemble::MembershipPath, keeper::KeeperFiles, keeper::find_keeper_data};
 
 use falconer_client::config::{error, properties, text_file, tls};

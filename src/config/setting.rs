@@ -114,7 +114,7 @@ macro_rules! declare_settings {
         )*})?
     )*) => {
         /// A server's configuration. Each field is a TOML section, whose fields are its keys.
-        #[derive(Clone)]
+        #[derive(Clone, PartialEq, Eq)]
         pub struct Settings {
             $(pub $section: $section_type,)*
             /// The ensemble that this server belongs to. `None` for a standalone server.
@@ -131,7 +131,7 @@ macro_rules! declare_settings {
 
         $(
             $(#[doc = $purpose])+
-            #[derive(Clone)]
+            #[derive(Clone, PartialEq, Eq)]
             pub struct $section_type {
                 $($(#[doc = $about])+ pub $key: $kind,)*
                 $($($(#[doc = $derived_about])+ pub $derived: $derived_kind,)*)?

@@ -69,8 +69,6 @@ declare_settings! {
         /// writes meanwhile. `auto` chooses `dedicated` if a core remains beside the sequencer and
         /// at least six shards.
         apply: PipelinePlacement = PipelinePlacement::Auto, PLACEMENT;
-        /// Has no effect. One thread applies all writes.
-        apply_threads: usize = 1, number(1, 8);
         /// Time for which a thread polls for more work before it sleeps, in microseconds. Saves the
         /// wake-up time of the next request, and keeps a core busy while requests arrive. Use it
         /// only if each thread has its own core. 0: no polling.

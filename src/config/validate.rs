@@ -283,12 +283,6 @@ impl ConfigBuilder {
         }
         self.config.data.has_log_limit =
             self.has_source("data.snapshot_log_kb") && self.config.data.snapshot_log_kb > 0;
-        if self.config.tuning.apply_threads > 1 {
-            self.warn(format!(
-                "{} has no effect: one thread applies all writes",
-                self.describe_key("tuning.apply_threads")
-            ));
-        }
         if self.config.features.skip_acl {
             self.warn(format!(
                 "{} (skipACL): ACLs are not enforced; every client can read and change every node",

@@ -62,7 +62,6 @@ impl WriteRules {
     /// Whether a node may have this path. U+FFFD is never valid, because it stands for bytes that
     /// were not UTF-8.
     #[inline]
-    #[doc(hidden)]
     pub fn is_valid_path(&self, path: &str) -> bool {
         let is_beyond_zookeeper = |c: char| c >= '\u{e000}' && c != char::REPLACEMENT_CHARACTER;
         path::validate(path)

@@ -13,7 +13,6 @@
 //! that.
 
 pub mod acl;
-pub mod compat;
 pub mod conn_id;
 pub mod cost;
 mod expiry_log;
@@ -21,7 +20,6 @@ pub mod feed;
 pub mod handoff;
 pub mod id_map;
 pub mod integrity;
-#[doc(hidden)]
 pub mod keeper;
 pub mod log;
 pub mod peer;

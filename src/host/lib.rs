@@ -8,7 +8,6 @@ pub mod disk;
 pub mod duration;
 pub mod escape;
 pub mod machine;
-#[doc(hidden)]
 pub mod memory;
 pub mod process;
 pub mod table;

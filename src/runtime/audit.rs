@@ -3,8 +3,8 @@
 //! Cores submit whole lines and never block. Lines that overflow the bounded queue are dropped, and
 //! the log records how many. A file that was moved away is recreated, as log rotation tools expect.
 
-use crate::admin::date::log_date;
-use crate::admin::escape::Lines;
+use falconer_admin::date::log_date;
+use falconer_admin::escape::Lines;
 use falconer_core::shard::AuditLines;
 use falconer_host::user::{own_uid, user_name};
 use std::fs::{File, OpenOptions};

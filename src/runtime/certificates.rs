@@ -5,10 +5,10 @@
 //! link in a parent directory, which a watch on the file misses. If the new files are unusable, the
 //! previous ones stay in use, and the log and `mntr` report it.
 
-use crate::config::{Settings, TlsSettings};
 use crate::control::{CertificateUse, CoreMessage, ServerShared};
 use crate::peer::links::{PeerCredentials, SharedPeerCredentials};
 use falconer_auth::tls::TlsAcceptor;
+use falconer_config::{Settings, TlsSettings};
 use rustls::ClientConfig;
 use std::io;
 use std::sync::atomic::Ordering;

@@ -5,11 +5,9 @@
 //! eventfd. Infrequent control messages go through its mailbox; requests and transactions use
 //! dedicated rings.
 
-use crate::admin::{ConnectionStats, ReplicationStats, ServerStats, StatsListings};
 use crate::audit::AuditLog;
 use crate::channel::atomic::Padded;
 use crate::channel::mesh::SleepFlag;
-use crate::config::KeeperSection;
 use crate::event_loop::ReceiveBudget;
 use crate::os::listener::ConnectionRegistry;
 use crate::os::sys::Waker;
@@ -21,9 +19,11 @@ use crate::resources::ResourcePlan;
 use crate::ring::IoRing;
 use crate::thread_load::ThreadMonitor;
 use crate::tls_layer::PortTransport;
+use falconer_admin::{ConnectionStats, ReplicationStats, ServerStats, StatsListings};
 use falconer_auth::gssapi;
 use falconer_auth::kerberos::{KerberosExchange, KerberosStep};
 use falconer_auth::tls::{CertificateTerm, TlsAcceptor};
+use falconer_config::KeeperSection;
 use falconer_core::conn_id::ConnId;
 use falconer_core::feed::{ArchiveReply, FeedHub};
 use falconer_core::handoff::lease::ServerLease;
@@ -183,7 +183,7 @@ pub(crate) struct CoreReport {
     pub watched_paths: u64,
     pub watching_connections: u64,
     pub connections: Vec<ConnectionStats>,
-    /// For [`crate::admin::fourletter::SESSIONS`].
+    /// For [`falconer_admin::fourletter::SESSIONS`].
     pub identities: Vec<(i64, String)>,
     pub internal_sessions: Vec<i64>,
     /// This core's part of the lists.
@@ -216,7 +216,7 @@ pub(crate) struct CoreReport {
     /// Requests sampled since the last [`TAKE`].
     pub samples: Vec<RequestSample>,
     pub slowest: Vec<SlowRequest>,
-    /// For [`crate::admin::fourletter::TOP`].
+    /// For [`falconer_admin::fourletter::TOP`].
     pub some_watches: Vec<WatchSample>,
 }
 

@@ -1,11 +1,11 @@
 //! Translates the server's configuration into the configuration of each state machine.
 
-use crate::admin::fourletter;
-use crate::config::{EnsembleConfig, Settings};
 use crate::control::ServerShared;
 use crate::os::sys;
 use crate::os::sys::server_hash_seed;
 use crate::resources::ResourcePlan;
+use falconer_admin::fourletter;
+use falconer_config::{EnsembleConfig, Settings};
 use falconer_core::acl::AuthConfig;
 use falconer_core::acl::schemes::AuthSchemes;
 use falconer_core::feed::FeedConfig;

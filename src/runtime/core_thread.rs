@@ -4,7 +4,6 @@
 //! The thread builds the state machines and then runs the event loop. The pipeline core first loads
 //! the tree; the other cores wait for their view of it. A panic on any core aborts the process.
 
-use crate::config::Settings;
 use crate::core_config::{log_config, sequencer_config, server_options, shard_config, tick_ms};
 use crate::event_loop::core_loop::CoreLoop;
 use crate::event_loop::pipeline::{PipelineChannels, PipelineDriver};
@@ -18,6 +17,7 @@ use crate::preload::{SnapshotPreload, replay_log};
 use crate::progress::LoadPhase;
 use crate::repair;
 use crate::ring::{IoBackend, IoRing, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
+use falconer_config::Settings;
 use falconer_config::thread_names::thread_name;
 
 use falconer_core::log::recovery::RecoveredLog;

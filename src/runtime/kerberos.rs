@@ -4,11 +4,11 @@
 //! An exchange moves with its tokens: this thread owns it while processing one, and the
 //! connection's core owns it in between, so it is dropped with its connection.
 
-use crate::config::SaslSection;
 use crate::control::{CoreMessage, KerberosResult, ServerShared};
 use crate::os::sys;
 use falconer_auth::gssapi::{GssAcceptor, GssCredential};
 use falconer_auth::kerberos::{KerberosExchange, KerberosStep};
+use falconer_config::SaslSection;
 use falconer_core::conn_id::ConnId;
 use std::collections::HashMap;
 use std::io;

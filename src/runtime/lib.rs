@@ -16,7 +16,6 @@ mod audit;
 mod background;
 mod certificates;
 mod channel;
-pub mod compat;
 mod control;
 mod core_config;
 mod core_thread;
@@ -34,7 +33,6 @@ mod preload;
 mod probe;
 mod progress;
 mod repair;
-#[doc(hidden)]
 pub mod resources;
 pub mod ring;
 mod start;
@@ -45,11 +43,8 @@ mod tls_layer;
 mod zk_learners;
 
 pub use channel::{commit_ring, mesh};
-pub use falconer_admin as admin;
-pub use falconer_config as config;
 pub use falconer_config::placement::ThreadPlacement;
 pub use lifecycle::StartError;
-#[doc(hidden)]
 pub use os::machine::Machine;
 pub use os::sys::{
     ResourceLimit, Waker, die_with_parent, hash_seed, locked_memory, open_files, raise_open_files,
@@ -59,7 +54,6 @@ pub use os::topology::CpuTopology;
 pub use peer::{driver as peers, links};
 pub use probe::{EPOLL_COST, ProbeError, probe};
 pub use start::{ServeOptions, serve};
-#[doc(hidden)]
 pub use {
     lifecycle::restart_with, os::sys::is_open_elsewhere, preload::PreparedData,
     start::prepare_process,

@@ -1,11 +1,11 @@
 //! The client listeners: the client port (plaintext, TLS or both) and the TLS-only port. Every
 //! shard accepts on them.
 
-use crate::config::Settings;
 use crate::control::{CoreHandle, CoreMessage};
 use crate::os::listener::{ListenError, TcpListenSocket};
 use crate::os::readiness;
 use crate::tls_layer::PortTransport;
+use falconer_config::Settings;
 use std::fmt;
 
 /// Bound sockets that refuse connections until `open` is called.

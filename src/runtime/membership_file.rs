@@ -6,7 +6,7 @@
 //! not list, `<configuration file>.members` holds the membership, and a server with an empty data
 //! directory starts from that.
 
-use crate::config::{EnsembleConfig, MembershipPath, Settings};
+use falconer_config::{EnsembleConfig, MembershipPath, Settings};
 use falconer_wire::members::Members;
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;

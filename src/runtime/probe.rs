@@ -3,10 +3,10 @@
 //!
 //! Without io_uring the event loops fall back to epoll, unless the configuration requires io_uring.
 
-use crate::config::IoRuntime;
 use crate::logging;
 use crate::os::sys::{self, Waker};
 use crate::ring::{IoBackend, RECEIVE_BUFFER_BYTES, Uring};
+use falconer_config::IoRuntime;
 use io_uring::{Probe, opcode};
 use std::io;
 use std::sync::Arc;

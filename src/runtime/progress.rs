@@ -1,7 +1,7 @@
 //! Progress of loading the data at startup, shared with the threads that report it.
 
-use crate::admin::Loading;
 use crate::logging;
+use falconer_admin::Loading;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};

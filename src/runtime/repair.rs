@@ -4,11 +4,11 @@
 //! The record outlives the restart. It feeds `status` and the metrics, and keeps a recurring fault
 //! from filling the disk with quarantines.
 
-use crate::admin::integrity::{REPAIR_FILE, RepairRecord};
-use crate::config::Settings;
 use crate::lifecycle::{EXIT_CORRUPT, StartError, die, give_up, restart};
 use crate::logging;
 use crate::os::files::{FileDisk, FilesError};
+use falconer_admin::integrity::{REPAIR_FILE, RepairRecord};
+use falconer_config::Settings;
 use falconer_core::integrity::{Corruption, IntegrityConfig, Repair};
 use falconer_core::log::disk::{Disk, Errno};
 use falconer_core::log::recovery::{self, RecoveredLog};

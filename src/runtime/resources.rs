@@ -10,10 +10,10 @@
 //!        └─ the rest: up to 3/4 for the tree, and for clients whatever is free
 //! ```
 
-use crate::config::{LimitsSection, Settings};
 use crate::os::{memory, sys};
 use crate::probe::RING_LOCKED_BYTES;
 use falconer_config::placement::ThreadPlacement;
+use falconer_config::{LimitsSection, Settings};
 use falconer_core::feed::{ChangeFileLimits, FeedConfig};
 use falconer_core::sequencer::SequencerQueueLimits;
 use falconer_core::shard::{HostReserves, SESSION_BYTES, SOCKET_BYTES, SharedBudgets};
@@ -79,7 +79,6 @@ pub struct SystemLimits {
 
 impl SystemLimits {
     /// Reads the limits. Descriptors are given by the hard limit, to which a server raises its own.
-    #[doc(hidden)]
     pub fn detect(config: &Settings) -> SystemLimits {
         let locked = sys::locked_memory().soft;
         let disks = [&config.data.dir, &config.data.log_dir]
@@ -159,7 +158,6 @@ pub struct ResourcePlan {
 
 impl ResourcePlan {
     /// Divides the system's limits for a server with this configuration and these threads.
-    #[doc(hidden)]
     pub fn divide(
         system: SystemLimits,
         config: &Settings,
@@ -431,7 +429,7 @@ mod tests {
     ) -> Result<ResourcePlan, ResourceError> {
         let mut config = Settings::default();
         config.threads.shards = Some(2);
-        config.tuning.apply = crate::config::PipelinePlacement::Shared;
+        config.tuning.apply = falconer_config::PipelinePlacement::Shared;
         edit(&mut config);
         ResourcePlan::divide(
             system,

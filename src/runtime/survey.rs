@@ -2,14 +2,14 @@
 //! the status of the peers that it is connected to. For Apache ZooKeeper, the status is limited to
 //! what `srvr` reports.
 
-use crate::admin::api::ServerResponses;
+use falconer_admin::api::ServerResponses;
 
-use crate::admin::findings::{SurveyError, SurveyedServer};
-use crate::admin::fourletter::PEER_STATUS;
-use crate::admin::membership::{self, ListedServer};
-use crate::admin::report::EnsembleReport;
-use crate::admin::status::ServerStatus;
 use crate::peer::queries::{PEER_STATUS_WAIT, PeerResponse};
+use falconer_admin::findings::{SurveyError, SurveyedServer};
+use falconer_admin::fourletter::PEER_STATUS;
+use falconer_admin::membership::{self, ListedServer};
+use falconer_admin::report::EnsembleReport;
+use falconer_admin::status::ServerStatus;
 use falconer_auth::tls::meaning;
 use falconer_client::blocking::four_letters::query;
 use rustls::ClientConfig;
@@ -21,7 +21,6 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-#[doc(hidden)]
 pub const CLIENT_PORT: u16 = 2181;
 /// The record type and major version with which a TLS server rejects plain text.
 const TLS_ALERT: &str = "\x15\x03";
@@ -30,7 +29,6 @@ const TLS_ALERT: &str = "\x15\x03";
 const ROUND_TRIPS: u32 = 4;
 
 /// The timeout for a server that may be busy. Its admin thread has a low priority.
-#[doc(hidden)]
 pub const BUSY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long the other members wait to be queried while a named server does not respond.
@@ -96,7 +94,6 @@ pub fn survey(addresses: &[String], options: &SurveyOptions) -> EnsembleReport {
 }
 
 /// Like [`survey`], but gives a server that may only be busy a second chance of [`BUSY_TIMEOUT`].
-#[doc(hidden)]
 pub fn survey_patiently(addresses: &[String], options: &SurveyOptions) -> EnsembleReport {
     let first = survey(addresses, options);
     let busy = maybe_busy(&first);
@@ -133,7 +130,6 @@ pub fn survey_patiently(addresses: &[String], options: &SurveyOptions) -> Ensemb
 }
 
 /// Returns the servers that have timed out, except those to which the others have lost their links.
-#[doc(hidden)]
 pub fn maybe_busy(report: &EnsembleReport) -> Vec<&SurveyedServer> {
     let statuses = || {
         report
@@ -397,7 +393,6 @@ fn client_address(server: &ListedServer, port: u16) -> String {
     }
 }
 
-#[doc(hidden)]
 pub fn port_of(address: &str) -> u16 {
     address
         .rsplit_once(':')
@@ -464,7 +459,6 @@ fn surveyed(id: u16, address: String, response: io::Result<ServerStatus>) -> Sur
     }
 }
 
-#[doc(hidden)]
 pub fn describe_error(error: &io::Error) -> String {
     classify(error).to_string()
 }
@@ -487,7 +481,6 @@ fn classify(error: &io::Error) -> SurveyError {
     }
 }
 
-#[doc(hidden)]
 pub fn status(address: &str, survey_options: &SurveyOptions) -> io::Result<ServerStatus> {
     let deadline = Instant::now() + survey_options.patience;
     status_by(address, deadline, survey_options)
@@ -557,7 +550,6 @@ pub fn four_letters(
 }
 
 /// Connects to the first address of `HOST:PORT` that accepts, within `timeout` for all of them.
-#[doc(hidden)]
 pub fn connect(address: &str, timeout: Duration) -> io::Result<TcpStream> {
     let sockets: Vec<_> = address.to_socket_addrs()?.collect();
     let mut failure = io::Error::new(ErrorKind::NotFound, "the name has no address");

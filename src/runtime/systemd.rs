@@ -4,9 +4,9 @@
 //! other hosts. The main thread sends it when the server is ready. This thread sends it if the
 //! server has loaded its data and is still not ready after [`QUORUM_WAIT`].
 
-use crate::admin::ServerStats;
 use crate::control::{FourLetterRequest, FourLetterRequester, ServerShared};
 use crate::os::readiness;
+use falconer_admin::ServerStats;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, thread};

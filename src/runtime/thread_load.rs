@@ -5,7 +5,7 @@
 //! accounting of its own, except for the time in which it polls for work. Without `schedstat` in
 //! procfs there are no figures.
 
-use crate::admin::threads::{ThreadLoads, ThreadStats};
+use falconer_admin::threads::{ThreadLoads, ThreadStats};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -5,7 +5,6 @@
 mod archive;
 pub mod checker;
 pub mod client;
-mod compat;
 mod consumer;
 pub mod damage;
 pub mod faulty_peer;
@@ -31,7 +30,3 @@ pub mod server_list;
 mod slowness;
 pub mod workload;
 pub mod world;
-
-// The names of these modules in release 0.2.0.
-#[doc(hidden)]
-pub use {faulty_peer as lies, request as ask};

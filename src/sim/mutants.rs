@@ -1,8 +1,6 @@
 //! Known bugs, each enabled by a `mutant!` switch in the state machines, to test that the simulator
 //! detects them.
 
-pub use crate::compat::NOTICED_BY;
-
 /// The name and description of each mutant.
 pub const MUTANTS: &[(&str, &str)] = &[
     (

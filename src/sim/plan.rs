@@ -9,10 +9,7 @@ use falconer_wire::version;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-pub use crate::compat::plan::{SimFault, SimPlan};
-
 /// An injected fault. Servers are numbered from 1; 0 means the current leader. Times are in ms.
-#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Fault {
     /// The process is killed. Writes that were not synced survive in the page cache.
@@ -168,7 +165,6 @@ pub enum WorkloadFocus {
 
 /// The parameters and faults of one run. A new option must be off by default, so that saved plans
 /// keep their runs.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RunPlan {
     pub seed: u64,

@@ -6,10 +6,7 @@ use crate::server_list::SimServerList;
 use falconer_core::testing::random::SimRng;
 use serde::{Deserialize, Serialize};
 
-pub use crate::compat::plan::{STORIES, Scenario};
-
 /// A fault scenario.
-#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Story {
     PingPong,

@@ -270,14 +270,12 @@ impl BatchBuilder {
     }
 
     /// Returns the length that [`Batch::frame`] will have.
-    #[doc(hidden)]
     pub fn frame_bytes(&self) -> usize {
         (self.end + self.offsets.len() * 8).next_multiple_of(BLOCK_BYTES)
     }
 
     /// Closes the batch in `buffer`, which must hold [`BatchBuilder::frame_bytes`]. The builder
     /// keeps its own buffer, unless that has grown for a transaction that was then discarded.
-    #[doc(hidden)]
     pub fn close_into(
         &mut self,
         cluster: u128,
@@ -337,14 +335,12 @@ pub struct Batch {
     header: BatchHeader,
 }
 
-#[doc(hidden)]
 impl Clone for Batch {
     fn clone(&self) -> Batch {
         self.copy(AlignedBuf::with_capacity(self.frame().len()))
     }
 }
 
-#[doc(hidden)]
 impl std::fmt::Debug for Batch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Batch({:x?})", self.position())

@@ -24,7 +24,6 @@ pub mod opcode {
     pub const FEED_CREDIT: i32 = 2021;
     pub const FEED_STOP: i32 = 2022;
     /// Like `FEED`, with a [`FeedSelection`](super::FeedSelection).
-    #[doc(hidden)]
     pub const FEED_SELECT: i32 = 2023;
 }
 
@@ -145,7 +144,6 @@ fn read_unsigned(r: &mut JuteReader<'_>) -> Result<u32, Malformed> {
 }
 
 /// Which changes a feed delivers, and in which form. The default is every change with its data.
-#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct FeedFilter {
     /// Bit N stands for the kind with number N. 0 selects all kinds. A snapshot is not filtered.
@@ -172,7 +170,6 @@ impl FeedFilter {
 }
 
 /// A request that starts a feed with several paths or a filter.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FeedSelection<'a> {
     pub params: FeedParams<'a>,

@@ -8,20 +8,16 @@ pub mod aligned;
 pub mod archived;
 pub mod batch;
 pub mod code;
-mod compat;
 pub mod create_mode;
 pub mod feed;
 mod framing;
 pub mod jute;
-#[doc(hidden)]
 pub mod keeper_framing;
 pub mod limits;
 pub mod marks;
 pub mod members;
 pub mod operation;
-#[doc(hidden)]
 pub mod path;
-#[doc(hidden)]
 pub mod prefetch;
 pub mod raw_batch;
 pub mod record;

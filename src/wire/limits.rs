@@ -7,7 +7,6 @@
 
 /// The longest adaptive group-commit window. After 5 ms an idle log writes a durability marker, for
 /// which the batch would then wait as well.
-#[doc(hidden)]
 pub const COMMIT_WINDOW_US_DEFAULT: u32 = 4000;
 
 /// Disk block size: the unit of log writes, padding and alignment.
@@ -32,7 +31,6 @@ pub const SET_WATCHES_BYTES_MAX: usize = 16 << 20;
 pub const BATCH_BYTES_POOLED: usize = 256 << 10;
 /// A batch up to this size is copied out of its pooled buffer, because sleeping shards may keep many
 /// such batches alive.
-#[doc(hidden)]
 pub const SMALL_BATCH_BYTES_MAX: usize = 8 << 10;
 /// Maximum transaction size. A transaction too large for a pooled buffer gets a batch of its own.
 pub const TXN_BYTES_MAX: usize = FRAME_BYTES_CEILING + TXN_GROWTH_BYTES_MAX;
@@ -91,10 +89,8 @@ pub const REMOVE_NODES_MAX: usize = 100_000;
 /// transaction.
 pub const EPHEMERALS_PER_SESSION_MAX: usize = 100_000;
 /// Replaces the three limits above on a server that stands in for ClickHouse Keeper.
-#[doc(hidden)]
 pub const BULK_NODES_MAX: usize = 1_000_000;
 /// Maximum number of watches that one multiRead sets. A shard sets them all in one loop iteration.
-#[doc(hidden)]
 pub const MULTI_READ_WATCHES_MAX: usize = 30_000;
 /// Number of changed nodes from which a batch is applied on a background thread instead of a core
 /// that serves clients.
@@ -155,7 +151,6 @@ pub const SESSIONS_MAX: usize = 1_000_000;
 pub const SESSIONS_PER_ADDRESS_MAX: usize = SESSIONS_MAX / 2;
 /// A longer write travels from its shard to the pipeline in a buffer of its own, instead of being
 /// copied into the ring.
-#[doc(hidden)]
 pub const SUBMIT_COPIED_BYTES_MAX: usize = 16 << 10;
 /// Size of the ring that carries requests from a shard to the pipeline.
 pub const SUBMIT_RING_BYTES: usize = 4 << 20;

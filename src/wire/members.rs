@@ -10,21 +10,17 @@ use std::fmt;
 /// Valid ids of ensemble members. A standalone server without a configured id also uses 0.
 pub const IDS: std::ops::RangeInclusive<u16> = 0..=NO_SERVER - 1;
 /// The ids that release 0.1.0 accepts in a membership.
-#[doc(hidden)]
 pub const IDS_OF_FIRST_RELEASE: std::ops::RangeInclusive<u16> = 1..=254;
 /// A value that is not the id of any server.
-#[doc(hidden)]
 pub const NO_SERVER: u16 = u16::MAX;
 
 /// Encodes an id for a field in which 0 has meant "none" since release 0.1.0. Server 0 becomes
 /// [`NO_SERVER`].
-#[doc(hidden)]
 pub fn encode_optional_id(id: Option<u16>) -> u16 {
     id.map_or(0, |id| if id == 0 { NO_SERVER } else { id })
 }
 
 /// Reverses [`encode_optional_id`].
-#[doc(hidden)]
 pub fn decode_optional_id(field: u16) -> Option<u16> {
     (field != 0).then_some(field % NO_SERVER)
 }
@@ -174,7 +170,6 @@ impl Member {
     /// Whether every host is free of the characters that structure a server list. Otherwise the
     /// list would not read back as it was written. Parsing does not check this, because a log may
     /// hold such a list.
-    #[doc(hidden)]
     pub fn has_valid_hosts(&self) -> bool {
         let mut hosts = self
             .places()
@@ -233,7 +228,6 @@ fn default_election_port(peer_port: u16) -> u16 {
 }
 
 /// Encloses an IPv6 address in brackets, so that a port can follow it.
-#[doc(hidden)]
 pub fn bracketed(host: &str) -> String {
     if host.contains(':') {
         format!("[{host}]")

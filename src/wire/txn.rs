@@ -37,12 +37,10 @@ impl Origin {
 
     /// Flag beside [`Origin::BEHIND_READS`]: none of those reads follows the connection's previous
     /// submitted request. Like the number, it has a meaning only to the process that has set it.
-    #[doc(hidden)]
     pub const FOLLOWS_SUBMIT: u32 = 1 << 30;
 
     /// Sequence numbers wrap to 0 after this many requests. This is also the mask for the number in
     /// `sequence`.
-    #[doc(hidden)]
     pub const REQUEST_NUMBERS: u32 = Origin::FOLLOWS_SUBMIT - 1;
     /// An upper bound of `sequence` without [`Origin::BEHIND_READS`].
     pub const NUMBERS: u32 = Origin::NO_REQUEST & !Origin::BEHIND_READS;
@@ -69,7 +67,6 @@ pub struct Txn<'a> {
 
 impl<'a> ArchivedTxn<'a> {
     /// Returns the changes of a successful write. Other transactions have none.
-    #[doc(hidden)]
     #[inline]
     pub fn changes(&self) -> &[ArchivedChange<'a>] {
         match &self.op {
@@ -83,13 +80,11 @@ impl<'a> ArchivedTxn<'a> {
 impl ArchivedTxn<'_> {
     /// Whether a connection requested this transaction. False for what the leader does by itself,
     /// such as expiring a session, and for transactions that were copied from ZooKeeper.
-    #[doc(hidden)]
     pub fn has_client(&self) -> bool {
         self.origin.boot != 0 || self.origin.conn != 0 || self.origin.server != 0
     }
 
     /// Returns the transaction's time. The record that begins an epoch has none.
-    #[doc(hidden)]
     pub fn known_time_ms(&self) -> Option<i64> {
         Some(self.time_ms.to_native()).filter(|ms| *ms > 0)
     }
@@ -252,7 +247,6 @@ const START_COUNTING: &str = "count sets in cversion";
 impl Op<'_> {
     /// Returns the transaction from which a set also raises the parent's `cversion`, as in
     /// ClickHouse Keeper. It needs `version::KEEPER_CVERSION`.
-    #[doc(hidden)]
     pub fn start_counting_sets() -> Op<'static> {
         Op::Change(Change::CreateSkipped {
             path: START_COUNTING,
@@ -262,7 +256,6 @@ impl Op<'_> {
 
 impl ArchivedChange<'_> {
     /// Whether this is the change of [`Op::start_counting_sets`].
-    #[doc(hidden)]
     #[inline]
     pub fn starts_counting_sets(&self) -> bool {
         matches!(self, ArchivedChange::CreateSkipped { path } if &**path == START_COUNTING)

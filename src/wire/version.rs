@@ -29,18 +29,14 @@ pub const LARGE_TRANSACTIONS: u16 = 4;
 
 /// The version whose logs and snapshots may have ClickHouse Keeper's `cversion`. It includes all
 /// earlier versions. A leader moves to it only if it stands in for Keeper.
-#[doc(hidden)]
 pub const KEEPER_CVERSION: u16 = 5;
 /// Advertised by releases that accept snapshot chunks before they request them. Like
 /// [`LINK_EXTENSIONS`], this concerns one link.
-#[doc(hidden)]
 pub const SNAPSHOT_WINDOW: u16 = 5;
 /// Advertised by releases that read announcements of leader priorities.
-#[doc(hidden)]
 pub const PRIORITIES: u16 = 5;
 /// Advertised by releases that request and grant leases. Like [`LINK_EXTENSIONS`], this concerns one
 /// link.
-#[doc(hidden)]
 pub const LEASES: u16 = 6;
 
 /// Returns the newest version up to `version` that an ensemble can use.

@@ -237,12 +237,10 @@ impl ZkFollower {
     }
 
     /// Returns the zxid of [`ZkFollower::tree`].
-    #[doc(hidden)]
     pub fn applied(&self) -> Zxid {
         self.replay.last()
     }
 
-    #[doc(hidden)]
     pub fn lease(&self) -> ZkTreeLease {
         ZkTreeLease(self.replay.clone())
     }
@@ -477,7 +475,6 @@ impl ZkFollower {
 }
 
 /// The checkpoint of a switch attempt. Errors are messages for the operator.
-#[doc(hidden)]
 impl ZkFollower {
     /// Encodes the marker request of a checkpoint. Send it only after every new server expects it;
     /// the first one to commit counts.

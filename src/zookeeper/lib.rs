@@ -43,7 +43,6 @@ pub use entry::{answer, entry, refusal};
 pub use export::{snapshot_name, write_snapshot, write_streamed};
 pub use falconer_core::zk_password::password;
 pub use files::{VERSION_DIR, ZkDataFiles};
-#[doc(hidden)]
 pub use follower::ZkTreeLease;
 pub use follower::{
     TakeoverBarrier, TakeoverMarker, ZkFollower, ZkLinkError, ZkLinkPhase, ZkTakeoverError,
@@ -57,10 +56,9 @@ pub use records::{TreeSummary, ZkTreeRecords};
 pub use snapshot::read as read_snapshot;
 pub use snapshot::read_streamed;
 pub use switch::{CutoverPlan, CutoverStep};
-#[doc(hidden)]
 pub use tree::ZkPersistedStat;
-pub use tree::{ZkAclId as FileAcl, ZkNode as FileNode, ZkTree};
-pub use txn::{ZkTxn, ZkTxnOp as FileOp};
+pub use tree::{ZkAclId, ZkNode, ZkTree};
+pub use txn::{ZkTxn, ZkTxnOp};
 pub use txn_log::ZkTxnLogReader;
 
 /// The format version that follows the magic number in snapshots and logs.

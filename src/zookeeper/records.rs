@@ -48,7 +48,6 @@ impl ZkTreeRecords<'_> {
 
     /// Like [`ZkTreeRecords::write`]. `child_sets` has, by path, what Keeper's `cversion` adds to
     /// the one that follows from a node's counter.
-    #[doc(hidden)]
     pub fn write_with<E>(
         &self,
         child_sets: &BTreeMap<Box<str>, u32>,

@@ -137,7 +137,6 @@ impl ZkTree {
     }
 
     /// Returns the number of nodes, excluding ephemeral nodes whose session does not exist.
-    #[doc(hidden)]
     pub fn live_node_count(&self) -> usize {
         self.nodes.len()
             - self
@@ -150,7 +149,6 @@ impl ZkTree {
 
     /// Returns the id of an `ip` ACL entry that matches `address` but not `other`. The entry may no
     /// longer be in use.
-    #[doc(hidden)]
     pub fn network_with_only(&self, address: IpAddr, other: IpAddr) -> Option<&str> {
         self.networks
             .iter()

@@ -3,7 +3,7 @@
 
 use super::meter::{Findings, measure};
 use falconer_auth::tls::{KeyStore, check_chain, read_store};
-use falconer_runtime::config::{ConfigSources, load};
+use falconer_config::{ConfigSources, load};
 use std::path::Path;
 
 /// The fuzz targets whose decoders these tests cover.

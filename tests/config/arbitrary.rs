@@ -1,7 +1,7 @@
 //! Random files.
 
 use super::load_text;
-use falconer::config::SETTINGS;
+use falconer_config::SETTINGS;
 use proptest::prelude::*;
 
 proptest! {

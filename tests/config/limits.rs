@@ -1,8 +1,8 @@
 //! The settings of limits.
 
 use super::load_text;
-use falconer::config::SETTINGS;
-use falconer::pipeline::rates::RateScope;
+use falconer_config::SETTINGS;
+use falconer_core::shard::rates::RateScope;
 
 #[test]
 fn limits_in_toml() {
@@ -88,9 +88,7 @@ fn every_limit_is_in_the_table_of_limits() {
         .filter(|key| !table.contains(&format!("`{key}`")))
         .collect();
     assert!(missing.is_empty(), "{missing:?}");
-    let limits = falconer::admin::LimitCounters {
-        unparsed_bytes: 7,
-        queued_bytes: 7,
+    let counters = falconer_core::shard::ShardCounters {
         large_requests_rejected: 7,
         receive_pauses: 7,
         partial_requests_closed: 7,
@@ -98,16 +96,19 @@ fn every_limit_is_in_the_table_of_limits() {
         readers_closed: 7,
         sessions_refused: 7,
         watches_refused: 7,
-        writes_system_error: 7,
-        writes_bad_arguments: 7,
-        writes_invalid_acl: 7,
-        writes_quota_exceeded: 7,
-    };
-    let stats = falconer::admin::ServerStats {
-        limits,
+        writes_refused_system_error: 7,
+        writes_refused_bad_arguments: 7,
+        writes_refused_invalid_acl: 7,
+        writes_refused_quota_exceeded: 7,
         ..Default::default()
     };
-    let names: Vec<String> = falconer::admin::metrics::plain(&stats)
+    let stats = falconer_admin::ServerStats {
+        counters,
+        unparsed_bytes: 7,
+        queued_bytes: 7,
+        ..Default::default()
+    };
+    let names: Vec<String> = falconer_admin::metrics::plain(&stats)
         .into_iter()
         .filter(|(name, value)| name.starts_with("falconer_") && value == "7")
         .map(|(name, _)| format!("`zk_{name}`"))

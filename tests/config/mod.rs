@@ -6,7 +6,9 @@ mod protections;
 mod sources;
 mod zoo_cfg;
 
-use falconer::config::{Config, ConfigError, ConfigSources, LoadOptions, LoadedConfig, load_with};
+use falconer_config::{
+    ConfigError, ConfigSources, LoadOptions, LoadedSettings, Settings, load_with,
+};
 use std::path::PathBuf;
 use tempfile::TempDir;
 
@@ -17,7 +19,7 @@ fn write(dir: &TempDir, name: &str, text: &str) -> PathBuf {
 }
 
 /// Loads in strict mode. tests/config_zookeeper.rs covers what is tolerated otherwise.
-fn load_text(name: &str, text: &str) -> Result<LoadedConfig, ConfigError> {
+fn load_text(name: &str, text: &str) -> Result<LoadedSettings, ConfigError> {
     let dir = TempDir::new().unwrap();
     let options = LoadOptions {
         strict: true,
@@ -40,6 +42,6 @@ fn error(name: &str, text: &str) -> String {
         .map_or(line.clone(), |(_, rest)| format!("{name}{rest}"))
 }
 
-fn zoo(text: &str) -> Config {
+fn zoo(text: &str) -> Settings {
     load_text("zoo.cfg", text).unwrap().config
 }

@@ -1,7 +1,7 @@
 //! A configuration that asks for a protection either gets it or fails to load.
 
 use super::{error, load_text, zoo};
-use falconer::tls::ClientAuth;
+use falconer_auth::tls::ClientAuth;
 
 #[test]
 fn an_invalid_security_switch_is_an_error() {
@@ -166,7 +166,7 @@ fn an_incomplete_protection_is_an_error() {
     let lent = zoo(&with(
         "clientPort=1\nadmin.forceHttps=true\nssl.quorum.keyStore.location=tests/tls/server.pem",
     ));
-    assert!(lent.https().is_some() && lent.links.tls.certificate.is_none());
+    assert!(lent.https().is_some() && lent.links.certificate.is_none());
     let required = [
         (
             "clientPort=1\nenforce.auth.enabled=true",
@@ -198,10 +198,7 @@ fn an_incomplete_protection_is_an_error() {
     )));
     assert!(!config.client.plaintext && !config.client.uses_port() && config.client.takes_tls());
     assert_eq!(
-        (
-            config.tls.policy.clients,
-            config.tls.policy.versions.as_slice()
-        ),
+        (config.tls.clients, config.tls.versions.as_slice()),
         (ClientAuth::Need, ["TLSv1.2".to_owned()].as_slice())
     );
     let line = error("f.toml", "[client]\nplaintext = false\n");

@@ -1,13 +1,13 @@
 //! TOML files, profiles and flags, and their precedence.
 
 use super::{error, load_text, write, zoo};
-use falconer::config::{Config, ConfigSources, Pinning, PipelinePlacement, SettingFlag, load};
+use falconer_config::{ConfigSources, Pinning, PipelinePlacement, SettingFlag, Settings, load};
 use std::path::Path;
 use tempfile::TempDir;
 
 #[test]
 fn defaults_apply_without_a_file() {
-    let config = Config::default();
+    let config = Settings::default();
     assert_eq!(config.client_address().to_string(), "127.0.0.1:2181");
     assert_eq!(
         (config.data.dir.as_path(), config.data.log_dir.as_path()),
@@ -204,13 +204,13 @@ fn profiles_load_and_default_changes_nothing() {
         .unwrap()
         .config
     };
-    assert_eq!(with("default"), Config::default());
+    assert_eq!(with("default"), Settings::default());
     assert_eq!(
         (with("small").threads.shards, with("small").threads.pinning),
         (Some(1), Pinning::None)
     );
     for name in ["throughput", "latency", "small", "paranoid"] {
-        assert_ne!(with(name), Config::default(), "{name}");
+        assert_ne!(with(name), Settings::default(), "{name}");
     }
 }
 
@@ -228,9 +228,9 @@ fn the_output_of_check_round_trips() {
     again.digest_auth.super_digest = config.digest_auth.super_digest.clone();
     assert_eq!(again, config);
     assert_eq!(
-        load_text("again.toml", &Config::default().to_toml())
+        load_text("again.toml", &Settings::default().to_toml())
             .unwrap()
             .config,
-        Config::default()
+        Settings::default()
     );
 }

@@ -1,10 +1,8 @@
 //! The keys, defaults, value syntax and errors of a zoo.cfg.
 
 use super::{error, load_text, write, zoo};
-use falconer::config::{
-    Config, ConfigError, ConfigSources, LogFormat, MetricsConfig, SETTINGS, load,
-};
-use falconer::tls::ClientAuth;
+use falconer_auth::tls::ClientAuth;
+use falconer_config::{ConfigError, ConfigSources, LogFormat, SETTINGS, Settings, load};
 use std::path::Path;
 use tempfile::TempDir;
 
@@ -238,10 +236,7 @@ fn all_keys_of_a_zoo_cfg_with_and_without_prefix() {
     assert!(config.client.plaintext && config.client.tls_on_port);
     assert_eq!(config.tls_address().unwrap().to_string(), "127.0.0.3:2281");
     assert_eq!(
-        (
-            config.tls.policy.clients,
-            config.tls.policy.versions.join(" ").as_str()
-        ),
+        (config.tls.clients, config.tls.versions.join(" ").as_str()),
         (ClientAuth::Want, "TLSv1.3")
     );
     assert_eq!(
@@ -260,11 +255,8 @@ fn all_keys_of_a_zoo_cfg_with_and_without_prefix() {
         ("SHA-256", "one two")
     );
     assert_eq!(
-        config.metrics,
-        MetricsConfig {
-            address: [127, 0, 0, 5].into(),
-            port: 7001
-        }
+        (config.metrics.address, config.metrics.port),
+        ([127, 0, 0, 5].into(), 7001)
     );
 }
 
@@ -329,11 +321,8 @@ fn zookeepers_sample_file_loads_with_one_warning() {
         ]
     );
     assert_eq!(
-        loaded.config.metrics,
-        MetricsConfig {
-            address: [0, 0, 0, 0].into(),
-            port: 7000
-        }
+        (loaded.config.metrics.address, loaded.config.metrics.port),
+        ([0, 0, 0, 0].into(), 7000)
     );
 }
 
@@ -434,7 +423,7 @@ fn booleans_mean_what_they_mean_in_zookeeper() {
     // One mark per value. `+`: on, `-`: off, `P` and `M`: the same with a warning, `E`: an error.
     const STRICT: &str = "++EEEEE--";
     const LENIENT: &str = "++MMMM---";
-    type Getter = fn(&Config) -> bool;
+    type Getter = fn(&Settings) -> bool;
     let cases: [(&str, &str, Getter); 19] = [
         ("skipACL", "MMPMMM---", |c| c.features.skip_acl),
         ("kerberos.removeHostFromPrincipal", "+MMMMM---", |c| {

@@ -5,7 +5,7 @@
 use crate::load::{connect, value_of};
 use crate::process::ensemble::Ensemble;
 use crate::process::{WAIT_TIMEOUT, despite_connection_loss};
-use falconer::sim::linear::Registers;
+use falconer_sim::linear::Registers;
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 use zookeeper_client as zk;

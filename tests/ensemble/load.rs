@@ -5,7 +5,7 @@
 use crate::history::{History, Node, Observed, Outcome, Pair, Write};
 use crate::jepsen::JepsenLoad;
 use crate::process::despite_connection_loss;
-use falconer::sim::linear::{RegisterCall, RegisterReply, Registers};
+use falconer_sim::linear::{RegisterCall, RegisterReply, Registers};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -16,7 +16,6 @@ pub(super) const MIXED_VERSIONS: &str = "Servers run different versions";
 impl Finding {
     /// Whether a rolling upgrade causes this finding, so that it must not keep the upgrade from
     /// continuing.
-    #[doc(hidden)]
     pub fn is_part_of_upgrade(&self) -> bool {
         self.what.starts_with(MIXED_VERSIONS)
     }

@@ -17,9 +17,7 @@ pub(crate) mod voters;
 
 pub use crate::severity::Severity;
 pub use list::Finding;
-#[doc(hidden)]
 pub use split::is_lone_rival;
-#[doc(hidden)]
 pub use surveyed::SurveyError;
 pub use surveyed::SurveyedServer;
 

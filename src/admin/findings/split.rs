@@ -158,7 +158,6 @@ fn are_rivals(ours: u128, theirs: u128) -> bool {
 }
 
 /// Whether the server leads an ensemble of its own, because `falconer recover` ran on its peers too.
-#[doc(hidden)]
 pub fn is_lone_rival(status: &ServerStatus) -> bool {
     let members = crate::membership::servers(&status.membership);
     let mut voters = members.iter().filter(|member| !member.is_observer);

@@ -1,6 +1,5 @@
 //! What is known about one server of an ensemble.
 
-use crate::obstacles::startup_progress;
 use crate::status::ServerStatus;
 use serde::Serialize;
 use std::fmt;
@@ -36,24 +35,6 @@ pub enum SurveyError {
 }
 
 impl SurveyError {
-    /// Classifies the error of the released `SurveyedServer`, which has only the text.
-    pub(crate) fn from_released_text(text: String) -> SurveyError {
-        if text.starts_with("status unknown") {
-            SurveyError::Unknown(text)
-        } else if startup_progress(&text).is_some() {
-            SurveyError::Loading(text)
-        } else if ["TLS", "certificate", "cipher"]
-            .iter()
-            .any(|word| text.contains(word))
-        {
-            SurveyError::Tls(text)
-        } else if text == SurveyError::Closed.as_str() {
-            SurveyError::Closed
-        } else {
-            SurveyError::Other(text)
-        }
-    }
-
     pub fn as_str(&self) -> &str {
         match self {
             Self::Refused => "connection refused",

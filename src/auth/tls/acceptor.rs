@@ -237,7 +237,6 @@ impl TlsAcceptor {
     }
 
     /// Returns the terms of the server's certificate and its issuers.
-    #[doc(hidden)]
     pub fn terms(&self) -> &[CertificateTerm] {
         &self.terms
     }
@@ -261,7 +260,6 @@ impl TlsAcceptor {
     }
 
     /// Like [`TlsAcceptor::config`], but with the cheapest key exchange that the client offers.
-    #[doc(hidden)]
     pub fn config_for(&self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
         self.configs.select(hello).clone()
     }

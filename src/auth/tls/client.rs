@@ -40,7 +40,6 @@ pub fn client_config(
 
 /// Makes `config` accept a trusted certificate for any host, as `ssl.hostnameVerification=false`
 /// does in ZooKeeper's client.
-#[doc(hidden)]
 pub fn skip_host_verification(
     config: &mut Arc<ClientConfig>,
     trusted: &KeyStore,

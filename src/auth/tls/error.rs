@@ -19,7 +19,6 @@ pub enum KeyStoreError {
     Cipher,
 }
 
-#[doc(hidden)]
 impl From<der::Error> for KeyStoreError {
     fn from(_: der::Error) -> KeyStoreError {
         KeyStoreError::Damaged

@@ -5,7 +5,6 @@ use super::certificate::Certificate;
 use rustls::pki_types::CertificateDer;
 
 /// When a certificate expires, and how long its renewal cycle is.
-#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CertificateTerm {
     pub expires_unix_s: i64,

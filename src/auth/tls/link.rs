@@ -172,7 +172,6 @@ impl PeerTlsConfig {
     }
 
     /// Returns the terms of this server's certificate and its issuers, unless it was generated.
-    #[doc(hidden)]
     pub fn terms(&self) -> &[CertificateTerm] {
         &self.terms
     }

@@ -27,23 +27,18 @@ mod session;
 mod store;
 mod trust;
 
-#[doc(hidden)]
 pub use acceptor::reverify_client;
 pub use acceptor::{ClientAuth, TlsAcceptor, TlsPolicy};
 pub use certificate::Certificate;
-#[doc(hidden)]
 pub use client::skip_host_verification;
 pub use client::{client_config, meaning};
 pub use error::{KeyStoreError, TlsConfigError};
-#[doc(hidden)]
 pub use expiry::CertificateTerm;
 pub use inspect::{CertificateSummary, HandshakeProbe, check_chain, is_for};
 pub use link::{BadCertificate, PeerTlsConfig, PeerTlsSession, is_not_tls};
-#[doc(hidden)]
 pub use revocation::read_revocations;
 pub use session::{TlsSession, TlsSessionError};
 pub use store::{KeyStore, read as read_store};
-#[doc(hidden)]
 pub use trust::is_ca;
 
 #[cfg(test)]

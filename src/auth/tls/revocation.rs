@@ -18,7 +18,6 @@ pub(super) fn parse_list(der: &[u8]) -> Result<CertificateRevocationList<'_>, Tl
 /// supply intermediate CAs.
 ///
 /// Returns the newest list first, because webpki consults only the first list of an issuer.
-#[doc(hidden)]
 pub fn read_revocations(
     pem: &[u8],
     trusted: &KeyStore,

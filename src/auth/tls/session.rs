@@ -253,7 +253,6 @@ impl TlsSession {
     }
 
     /// Like [`TlsSession::seal`], but ends a record after each of the `parts`.
-    #[doc(hidden)]
     pub fn seal_parts<'a>(
         &mut self,
         parts: impl Iterator<Item = &'a [u8]>,

@@ -72,7 +72,6 @@ macro_rules! verify_handshake_signatures {
 pub(super) use verify_handshake_signatures;
 
 /// Returns true if a trust store entry may sign other certificates.
-#[doc(hidden)]
 pub fn is_ca(der: &CertificateDer<'_>) -> bool {
     Certificate::read(der).is_some_and(|certificate| certificate.is_ca())
 }

@@ -12,7 +12,7 @@ use crate::error::CliError;
 use crate::terminal::typed_flags::TypedFlags;
 use crate::tls_options::{TlsOptions, host};
 use clap::Args;
-use falconer_runtime::config::{Password, TlsFiles};
+use falconer_config::{Password, TlsFiles};
 use falconer_runtime::survey::{CLIENT_PORT, port_of};
 use rustls::ClientConfig;
 use std::path::PathBuf;

@@ -2,8 +2,8 @@
 //! settings must fit the tree.
 
 use crate::error::CliError;
+use falconer_config::{LoadedSettings, Settings, find_keeper_data};
 use falconer_core::tree::{TreeState, path};
-use falconer_runtime::config::{LoadedSettings, Settings, find_keeper_data};
 use falconer_runtime::logging::stderr_line;
 use falconer_runtime::resources::{ResourcePlan, SystemLimits};
 use falconer_runtime::{ThreadPlacement, is_open_elsewhere};

@@ -8,7 +8,7 @@
 use super::endpoint::AdminEndpoint;
 use crate::error::CliError;
 use crate::tls_options::host;
-use falconer_runtime::admin::status::{AdminListener, ServerStatus};
+use falconer_admin::status::{AdminListener, ServerStatus};
 use falconer_runtime::survey::{self, SurveyOptions};
 use rustls::ClientConfig;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};

@@ -17,7 +17,7 @@ use crate::output::CommandOutput;
 use crate::storage::batch_reader::read_batch;
 use crate::storage::private_files;
 use clap::Args;
-use falconer_runtime::admin::status::ServerStatus;
+use falconer_admin::status::ServerStatus;
 use falconer_runtime::logging::stderr_line;
 use falconer_wire::batch::LogPosition;
 use serde_json::json;

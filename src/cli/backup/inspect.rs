@@ -23,7 +23,7 @@ use falconer_wire::batch::Batch;
 use falconer_wire::record::Stat;
 use falconer_wire::zxid::Zxid;
 use falconer_zookeeper as zookeeper;
-use falconer_zookeeper::{Compression, FileOp};
+use falconer_zookeeper::{Compression, ZkTxnOp};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -311,7 +311,7 @@ fn zookeeper_log(file: &Path, to: &mut ChangePrinter) -> Result<(), CliError> {
     while let Some(entry) = log.next_entry().map_err(bad)? {
         let txn =
             zookeeper::ZkTxn::decode(entry).map_err(|_| damaged(file, &"malformed transaction"))?;
-        let ops = if let FileOp::Multi(ops) = &txn.op {
+        let ops = if let ZkTxnOp::Multi(ops) = &txn.op {
             ops.as_slice()
         } else {
             std::slice::from_ref(&txn.op)
@@ -319,16 +319,16 @@ fn zookeeper_log(file: &Path, to: &mut ChangePrinter) -> Result<(), CliError> {
         for op in ops {
             let text;
             let (change, path, data) = match op {
-                FileOp::Create { path, data, .. } => ("created", &**path, Some(*data)),
-                FileOp::Delete { path } => ("deleted", &**path, None),
-                FileOp::SetData { path, data, .. } => ("set", &**path, Some(*data)),
-                FileOp::SetAcl { path, .. } => ("access control list set", &**path, None),
-                FileOp::CreateSession { timeout_ms } => {
+                ZkTxnOp::Create { path, data, .. } => ("created", &**path, Some(*data)),
+                ZkTxnOp::Delete { path } => ("deleted", &**path, None),
+                ZkTxnOp::SetData { path, data, .. } => ("set", &**path, Some(*data)),
+                ZkTxnOp::SetAcl { path, .. } => ("access control list set", &**path, None),
+                ZkTxnOp::CreateSession { timeout_ms } => {
                     text = format!("session begun, timeout {timeout_ms} ms");
                     (text.as_str(), "", None)
                 }
-                FileOp::CloseSession { .. } => ("session ended", "", None),
-                FileOp::Multi(_) | FileOp::Nothing => ("refused, or a check", "", None),
+                ZkTxnOp::CloseSession { .. } => ("session ended", "", None),
+                ZkTxnOp::Multi(_) | ZkTxnOp::Nothing => ("refused, or a check", "", None),
             };
             to.print(&ChangeEvent {
                 origin: Some(ChangeOrigin::of(txn.zxid, txn.time_ms, txn.session)),

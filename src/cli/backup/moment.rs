@@ -1,6 +1,6 @@
 //! Points in time as given on the command line.
 
-use falconer_runtime::admin::date::log_date;
+use falconer_admin::date::log_date;
 use falconer_wire::zxid::Zxid;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -16,10 +16,10 @@ use crate::terminal::ensemble_prompt::describe_ensemble;
 use crate::terminal::typed_flags::TypedFlags;
 use crate::{Serve, ServeFlags, path};
 use clap::Args;
+use falconer_config::Settings;
 use falconer_core::pipeline::new_data_dir::{NewDataDir, apply};
 use falconer_core::tree::TreeState;
 use falconer_core::tree::path::{CONFIG, hash};
-use falconer_runtime::config::{self, Settings};
 use falconer_runtime::logging::stderr_line;
 use falconer_runtime::os::files::FileDisk;
 use falconer_wire::batch::LogPosition;
@@ -171,7 +171,7 @@ impl Restore {
             config: self.config.clone(),
             settings,
         };
-        let loaded = config::load_with(&serve.sources(), &Default::default())
+        let loaded = falconer_config::load_with(&serve.sources(), &Default::default())
             .map_err(|error| CliError::Usage(error.to_string()))?;
         let config = &loaded.config;
         let has_peers = match &config.ensemble {

@@ -3,8 +3,8 @@
 
 use super::http_client::{AdminServer, HttpClient};
 use crate::error::CliError;
+use falconer_admin::status::ServerStatus;
 use falconer_core::log::snapshot::stream;
-use falconer_runtime::admin::status::ServerStatus;
 use falconer_runtime::logging::stderr_line;
 use falconer_wire::batch::LogPosition;
 use std::io::{BufRead, BufReader};

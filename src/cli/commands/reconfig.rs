@@ -4,7 +4,7 @@ use super::members::{change, clients, read, show};
 use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
 use clap::Args;
-use falconer_runtime::config::java_properties;
+use falconer_config::java_properties;
 use falconer_wire::members::Members as List;
 use std::ffi::OsString;
 use std::io::Write;

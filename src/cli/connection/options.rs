@@ -5,7 +5,7 @@ use crate::access::ClientSettings;
 use crate::error::CliError;
 use crate::tls_options::{TlsOptions, password};
 use clap::Args;
-use falconer_runtime::config::{Password, SaslLogin};
+use falconer_config::{Password, SaslLogin};
 
 /// Connection and authentication options.
 #[derive(Args, Clone, Debug)]

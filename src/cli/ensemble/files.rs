@@ -6,7 +6,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use falconer_runtime::config::{self, ConfigSources};
+use falconer_config::ConfigSources;
 use falconer_runtime::os::files::INITIALIZE;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -145,7 +145,7 @@ impl LocalEnsemblePlan {
                 profile: self.profile.clone(),
                 ..ConfigSources::default()
             };
-            let config = config::load(&sources)
+            let config = falconer_config::load(&sources)
                 .map_err(|error| error.to_string())?
                 .config;
             let (listed, observers) = match &config.ensemble {
@@ -318,7 +318,7 @@ mod tests {
             "the original ports are kept"
         );
         let config = |id: &str| {
-            config::load(&ConfigSources {
+            falconer_config::load(&ConfigSources {
                 file: Some(dir.path().join(id).join("falconer.toml")),
                 ..ConfigSources::default()
             })

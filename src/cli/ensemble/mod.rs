@@ -74,7 +74,6 @@ pub fn run(arguments: &Ensemble) -> Exit {
 }
 
 /// Like [`run`], with the flag that [`Ensemble`] lacks.
-#[doc(hidden)]
 pub fn ensemble_with(arguments: &Ensemble, profile: Option<String>) -> Exit {
     let Ensemble {
         servers,

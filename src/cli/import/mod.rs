@@ -11,7 +11,7 @@ use crate::storage::imported::store;
 use crate::storage::new_data_dir::create_with;
 use crate::{Exit, Serve, ServeFlags};
 use clap::Args;
-use falconer_runtime::config::{self, Settings};
+use falconer_config::Settings;
 use falconer_runtime::logging::stderr_line;
 use falconer_runtime::os::files::FileDisk;
 use falconer_wire::zxid::Zxid;
@@ -67,7 +67,7 @@ impl Import {
             config: self.config.clone(),
             settings,
         };
-        let config = config::load(&serve.sources())
+        let config = falconer_config::load(&serve.sources())
             .map_err(|error| (Exit::Usage, error.to_string()))?
             .config;
         let sources = self

@@ -23,7 +23,7 @@ use falconer_runtime::logging::stderr_line;
 use falconer_wire::code::Code;
 use falconer_wire::record::{Acl, Stat};
 use falconer_wire::request::Request;
-use falconer_zookeeper::{FileAcl, FileNode, ZkPersistedStat, ZkTree};
+use falconer_zookeeper::{ZkAclId, ZkNode, ZkPersistedStat, ZkTree};
 use std::collections::{BTreeMap, HashMap};
 
 const QUOTAS: &str = "/zookeeper/quota";
@@ -33,7 +33,7 @@ struct CopiedNode {
     /// between.
     stat: Stat,
     data: Option<Box<[u8]>>,
-    acl: FileAcl,
+    acl: ZkAclId,
     owner: NodeOwner,
     /// The sequence counter, as far as the server reveals it.
     counter: u32,
@@ -197,7 +197,7 @@ impl ExactCopy {
                 }));
             }
             let acl = if list.is_empty() {
-                FileAcl::OPEN
+                ZkAclId::OPEN
             } else {
                 self.tree.intern(&list)
             };
@@ -396,14 +396,14 @@ impl ExactCopy {
                 creates,
                 owner: owner.raw(),
             };
-            tree.insert(&path, FileNode { data, acl, stat });
+            tree.insert(&path, ZkNode { data, acl, stat });
         }
         for path in [SYSTEM, QUOTAS] {
             tree.insert(
                 path,
-                FileNode {
+                ZkNode {
                     data: Some(Box::default()),
-                    acl: FileAcl::OPEN,
+                    acl: ZkAclId::OPEN,
                     stat: ZkPersistedStat::default(),
                 },
             );
@@ -444,7 +444,7 @@ mod tests {
         let node = |stat| CopiedNode {
             stat,
             data: None,
-            acl: FileAcl::OPEN,
+            acl: ZkAclId::OPEN,
             owner: NodeOwner::None,
             counter: counter(&stat),
             pass: 0,

@@ -24,7 +24,7 @@ use crate::path::{self, ServerPath};
 use crate::subtree::transfer::sequence::CounterOptions;
 use crate::terminal::typed_flags::TypedFlags;
 use clap::Args;
-use falconer_runtime::config::{Password, SaslLogin};
+use falconer_config::{Password, SaslLogin};
 use falconer_runtime::logging::stderr_line;
 use std::path::PathBuf;
 use task::MirrorTask;

@@ -3,7 +3,7 @@
 use crate::error::CliError;
 use crate::output::CommandOutput;
 use crate::subtree::transfer::plan::ChangeCounts;
-use falconer_runtime::admin::date::log_date;
+use falconer_admin::date::log_date;
 use serde::Serialize;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

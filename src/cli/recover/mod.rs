@@ -81,7 +81,6 @@ pub fn run(recover: &Recover) -> Exit {
 }
 
 /// Like [`run`], with the flags that [`Recover`] lacks.
-#[doc(hidden)]
 pub fn recover_with(recover: &Recover, options: RebuildOptions) -> Exit {
     let log_dir = recover.log_dir.as_ref().unwrap_or(&recover.data_dir);
     let disk = match FileDisk::open_existing(&recover.data_dir, log_dir) {

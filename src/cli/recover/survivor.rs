@@ -37,7 +37,6 @@ pub(crate) enum SurvivorError {
 }
 
 /// The flags that modify `--from-this-server`.
-#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RebuildOptions {
     /// The servers that keep the old data must stop.

@@ -8,7 +8,7 @@
 //! ```
 //! Messages that are too long or fail MAC verification are rejected.
 
-use falconer_runtime::config::Settings;
+use falconer_config::Settings;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::io::{self, Error, Read, Write};

@@ -8,7 +8,7 @@ use super::relay::Relay;
 use super::status::ShadowInspection;
 use super::store::{ShadowStore, StoreResult};
 use super::{CONTROL_TIMEOUT, ControlRequest, StepResponse, scan, settings};
-use falconer_runtime::config::Settings;
+use falconer_config::Settings;
 use falconer_zookeeper::{CutoverState, ServingEnsemble};
 use std::io;
 use std::net::TcpStream;

@@ -24,7 +24,7 @@ use crate::Exit;
 use crate::output::print;
 use crate::terminal::LineWidth;
 use clap::{Args, Subcommand};
-use falconer_runtime::config::{self, ConfigSources, EnsembleConfig, LoadedSettings};
+use falconer_config::{ConfigSources, EnsembleConfig, LoadedSettings};
 use falconer_runtime::logging::{Escaped, stderr_line};
 use falconer_wire::members::Member;
 use falconer_zookeeper::{ServingEnsemble, TakeoverMarker};
@@ -112,7 +112,7 @@ pub fn run(takeover: &Takeover) -> Exit {
 
 /// Loads a new server's configuration and its ensemble section.
 fn load(sources: &ConfigSources) -> Result<(LoadedSettings, EnsembleConfig), TakeoverFailure> {
-    let loaded = config::load_with(sources, &Default::default())
+    let loaded = falconer_config::load_with(sources, &Default::default())
         .map_err(|error| (Exit::Usage, error.to_string()))?;
     let ensemble = loaded.config.ensemble.clone().ok_or_else(|| {
         let what = "no servers are listed (server.N); for a single server, list it and set \

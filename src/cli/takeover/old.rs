@@ -3,8 +3,8 @@
 
 use crate::access::ClientSettings;
 use crate::connection::ClientConnection;
+use falconer_config::java_properties;
 use falconer_core::tree::path::CONFIG;
-use falconer_runtime::config::{self, java_properties};
 use falconer_wire::members::{Member, Members, bracketed};
 use falconer_wire::request::Request;
 use falconer_wire::response::Response;
@@ -278,7 +278,7 @@ impl OldZooCfg {
 }
 
 fn read(file: &Path) -> Result<String, String> {
-    config::read(file).map_err(|error| error.to_string())
+    falconer_config::read(file).map_err(|error| error.to_string())
 }
 
 /// Reads the file `named` by the zoo.cfg `file`. Also looks next to `file`, in case both were

@@ -2,13 +2,13 @@
 //! settings that ZooKeeper gets from its command line, which its zoo.cfg does not show.
 
 use super::settings::{remedy, supports_scheme};
+use falconer_config::Settings;
 use falconer_core::acl::acl_bytes;
 use falconer_core::tree::owner::NodeOwner;
 use falconer_runtime::ThreadPlacement;
-use falconer_runtime::config::Settings;
 use falconer_runtime::resources::{ResourcePlan, SystemLimits};
 use falconer_wire::limits::{EPHEMERALS_PER_SESSION_MAX, FRAME_BYTES_CEILING};
-use falconer_zookeeper::{FileAcl, ZkTree};
+use falconer_zookeeper::{ZkAclId, ZkTree};
 use std::collections::BTreeMap;
 
 /// Size of a setData request without its path and data.
@@ -28,7 +28,7 @@ pub(super) fn problems(tree: &ZkTree, new: &Settings) -> Vec<String> {
         let data_bytes = node.data.as_ref().map_or(0, |data| data.len());
         largest = largest.max((REQUEST_OVERHEAD_BYTES + path.len() + data_bytes, path));
         tree_bytes += NODE_BYTES_MIN + falconer_core::tree::path::name(path).len() + data_bytes;
-        if node.acl != FileAcl::OPEN && node.acl != FileAcl::MISSING {
+        if node.acl != ZkAclId::OPEN && node.acl != ZkAclId::MISSING {
             acls.entry(node.acl).or_insert(path);
         }
         match NodeOwner::of(node.stat.owner) {
@@ -118,7 +118,7 @@ fn session_problems(tree: &ZkTree, new: &Settings) -> Vec<String> {
 }
 
 /// `acls` holds each ACL that is in use, with the first node that has it.
-fn acl_problems(tree: &ZkTree, acls: &BTreeMap<FileAcl, &str>, new: &Settings) -> Vec<String> {
+fn acl_problems(tree: &ZkTree, acls: &BTreeMap<ZkAclId, &str>, new: &Settings) -> Vec<String> {
     let mut problems = Vec::new();
     let mut unsupported = BTreeMap::new();
     let acls = || acls.iter().map(|(id, path)| (tree.acl(*id), *path));

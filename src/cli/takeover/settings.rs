@@ -4,7 +4,7 @@
 use super::old::{OldEnsemble, OldZooCfg};
 use falconer_auth::digest::DigestAlgorithm;
 use falconer_auth::tls::ClientAuth;
-use falconer_runtime::config::{SETTINGS, Settings};
+use falconer_config::{SETTINGS, Settings};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -507,7 +507,7 @@ impl Comparison<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use falconer_runtime::config::{self, ConfigSources};
+    use falconer_config::ConfigSources;
 
     fn configs(old: &str, new: &str) -> (OldEnsemble, Settings) {
         let dir = tempfile::tempdir().unwrap();
@@ -522,7 +522,7 @@ mod tests {
             format!("dataDir={}\nclientPort=2181\n{new}", dir.path().display()),
         )
         .unwrap();
-        let new = config::load(&ConfigSources {
+        let new = falconer_config::load(&ConfigSources {
             file: Some(new_file),
             ..ConfigSources::default()
         })

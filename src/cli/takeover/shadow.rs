@@ -12,7 +12,7 @@ use super::store::ShadowStore;
 use super::{TakeoverFailure, failed, load};
 use crate::Exit;
 use clap::Args;
-use falconer_runtime::config::{self, ConfigSources, SettingFlag, Settings};
+use falconer_config::{ConfigSources, SettingFlag, Settings};
 use falconer_runtime::{ServeOptions, logging, prepare_process, restart_with, serve};
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -147,7 +147,7 @@ impl ShadowArgs {
         restart_with(vec!["serve".into(), self.config.clone().into()]);
         let running = config.clone();
         let reload = || {
-            let loaded = config::load(&self.sources());
+            let loaded = falconer_config::load(&self.sources());
             let loaded = loaded
                 .inspect_err(|error| {
                     tracing::error!(

@@ -8,6 +8,7 @@
 use super::link::ZkLeaderLink;
 use crate::storage::imported;
 use crate::storage::new_data_dir::{prepare, random};
+use falconer_config::Settings;
 use falconer_core::log::disk::{Disk, Errno};
 use falconer_core::log::initial::{InitialLog, TAKEOVER_MARKER, discard_unfinished};
 use falconer_core::log::recovery::{self, RecoveredLog, RecoveryError};
@@ -15,7 +16,6 @@ use falconer_core::pipeline::new_data_dir::UnsealedDataDir;
 use falconer_core::pipeline::replay;
 use falconer_core::tree::TreeState;
 use falconer_runtime::PreparedData;
-use falconer_runtime::config::Settings;
 use falconer_runtime::os::files::FileDisk;
 use falconer_wire::batch::Batch;
 use falconer_zookeeper::{ZkFollower, ZkTreeRecords};

@@ -3,8 +3,8 @@
 use crate::connection::ClientConnection;
 use crate::error::CliError;
 use crate::output::{CommandOutput, counted};
-use falconer_runtime::admin::membership;
-use falconer_runtime::admin::status::ServerStatus;
+use falconer_admin::membership;
+use falconer_admin::status::ServerStatus;
 use falconer_runtime::logging::stderr_line;
 use falconer_runtime::survey::{self, SurveyOptions};
 use std::io::IsTerminal;

@@ -4,11 +4,11 @@
 use crate::tls_options::{TlsOptions, host};
 use crate::{CliError, Exit};
 use clap::{Args, Subcommand};
+use falconer_admin::date::date;
 use falconer_auth::tls::{
     BadCertificate, CertificateSummary, HandshakeProbe, KeyStore, check_chain, is_ca, is_for,
     meaning,
 };
-use falconer_runtime::admin::date::date;
 use falconer_runtime::logging::stderr_line;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConnection, StreamOwned};

@@ -13,7 +13,7 @@ pub(super) const DEPTH_MAX: usize = 32;
 const NAME_CHARS_MAX: usize = 100;
 
 /// It has no `Debug`, because its text may be a password.
-#[derive(Clone, PartialEq)]
+#[derive(Clone, PartialEq, Eq)]
 pub(super) struct Element {
     pub name: String,
     pub attributes: BTreeMap<String, String>,

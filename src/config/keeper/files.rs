@@ -14,7 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const DEFAULT_INCLUDES: &str = "/etc/metrika.xml";
 
 /// A main file, and the tree that it and its directories gave when they were read.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct KeeperFiles {
     path: PathBuf,
     pub(super) root: Element,

@@ -38,7 +38,6 @@ pub struct ThreadPlacement {
 
 impl ThreadPlacement {
     /// Places all threads of a server.
-    #[doc(hidden)]
     pub fn plan(machine: &Machine, config: &Settings) -> ThreadPlacement {
         let mut placement = ThreadPlacement::place(machine, config);
         let mut automatic = config.clone();
@@ -191,7 +190,6 @@ impl ThreadPlacement {
     }
 
     /// Returns `Some` if the apply stage has its own thread, with its CPU if it is pinned.
-    #[doc(hidden)]
     pub fn apply(&self) -> Option<Option<usize>> {
         self.apply
     }
@@ -296,7 +294,6 @@ impl ThreadPlacement {
 
     /// Returns the warnings about this placement, or the reason why a server cannot run with it.
     /// With `is_strict`, any setting that is not honoured in full is such a reason.
-    #[doc(hidden)]
     pub fn check(&self, is_strict: bool) -> Result<Vec<String>, String> {
         self.problems.check(is_strict)
     }
@@ -311,19 +308,16 @@ impl ThreadPlacement {
         self.cores.len() > self.shards
     }
 
-    #[doc(hidden)]
     pub fn background_cpus(&self) -> &[usize] {
         &self.background
     }
 
-    #[doc(hidden)]
     pub fn tree_node(&self) -> Option<usize> {
         self.tree_node
     }
 
     /// Returns the CPUs on which a worker can submit log writes without delaying a serial stage.
     /// There are none without an apply stage.
-    #[doc(hidden)]
     pub fn log_worker_cpus(&self) -> Vec<usize> {
         let is_free = |cpu: &usize| {
             self.apply
@@ -334,7 +328,6 @@ impl ThreadPlacement {
 
     /// Returns a table with a header and one row per thread. `machine` must be the one that was
     /// planned for.
-    #[doc(hidden)]
     pub fn table(&self, machine: &Machine) -> Vec<Vec<String>> {
         let loops = self
             .cores

@@ -135,7 +135,6 @@ fn matches(config: &AuthConfig, entry: &Acl, ids: &Identities) -> bool {
 }
 
 /// Returns whether an IPv4 or IPv6 address matches `addr` or `addr/bits`.
-#[doc(hidden)]
 pub fn ip_matches(address: IpAddr, wanted: &str) -> bool {
     let Some((network, bits)) = parse_cidr(wanted) else {
         return false;

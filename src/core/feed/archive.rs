@@ -192,7 +192,6 @@ impl<D: Disk> FeedArchive<D> {
 
     /// Serves a read. If it also returns a backfill, pass that to [`FeedArchive::backfill`]; the
     /// reader retries meanwhile. `source` is `None` while a peer's snapshot is being installed.
-    #[doc(hidden)]
     pub fn start_read(
         &self,
         source: Option<ArchiveSource>,
@@ -281,7 +280,6 @@ impl<D: Disk> FeedArchive<D> {
     }
 
     /// Extends the files backwards. This can take as long as a restart.
-    #[doc(hidden)]
     pub fn backfill(&self, backfill: Backfill, host: BackfillHost<'_>) {
         let older = backfill.run(&self.disk, host, || {
             self.hub.update_stats(|stats| stats.rebuilds += 1)

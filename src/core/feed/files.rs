@@ -39,7 +39,6 @@ fn start_of(name: &str) -> Option<Zxid> {
 
 /// Returns the zxid after which the newest change file starts. Unless files are corrupt, no earlier
 /// change remains to be recorded.
-#[doc(hidden)]
 pub fn newest_change_file<D: Disk>(disk: &D) -> Option<Zxid> {
     disk.list()
         .ok()?

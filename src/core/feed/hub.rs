@@ -133,7 +133,6 @@ impl FeedHub {
 
     /// Returns whether the pipeline must record changes.
     #[inline]
-    #[doc(hidden)]
     pub fn is_recording(&self) -> bool {
         self.config.always_buffer || self.is_activated()
     }

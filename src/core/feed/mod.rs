@@ -30,7 +30,6 @@ mod watermarks;
 pub(crate) use access::ChangeAccess;
 pub(crate) use archive::ArchiveOutcome;
 pub use archive::{ArchiveRead, ArchiveReply, ArchiveSource, FeedArchive};
-#[doc(hidden)]
 pub use backfill::{Backfill, BackfillHost};
 pub(crate) use batch::{ChangeBatch, RecordedChange};
 pub use files::{ChangeFileLimits, is_change_file, newest_change_file};

@@ -3,7 +3,6 @@
 use falconer_wire::txn::{ArchivedOp, ArchivedTxn};
 
 /// Collected while a batch is applied, so that no other thread walks the batch to find out.
-#[doc(hidden)]
 #[derive(Clone, Copy, Default)]
 pub struct BatchAudience {
     /// One bit per shard that has submitted a transaction. Shards that are 64 apart share a bit.

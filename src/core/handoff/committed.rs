@@ -322,7 +322,6 @@ impl CommittedBatch {
         self.batch.as_ref()
     }
 
-    #[doc(hidden)]
     pub fn audience(&self) -> BatchAudience {
         self.audience
     }

@@ -89,9 +89,6 @@ pub fn is_sequenced(op: i32) -> bool {
     is_standard || extension::opcode::is_write(op) || op == extension::opcode::LEAD
 }
 
-#[doc(hidden)]
-pub use is_sequenced as goes_up;
-
 /// A write or sync submitted to the sequencer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SubmitRequest<'a> {

@@ -21,7 +21,6 @@ const PINNED_BYTES_MAX: usize = 1 << 20;
 ///
 /// A few small writes wait for a shard's next tick or request, because waking every shard costs
 /// more than such a write. Other batches are applied within [`CATCH_UP_MS`].
-#[doc(hidden)]
 #[derive(Default)]
 pub struct CatchUpTimer {
     published: u64,

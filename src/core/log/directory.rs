@@ -19,7 +19,6 @@ pub const TAKEOVER_MARKER: &str = "takeover";
 
 /// Returns whether `name` is that of a superblock, a segment or a snapshot. Other files in the
 /// directories belong to the operator.
-#[doc(hidden)]
 pub fn is_data_file(name: &str) -> bool {
     superblock::FILES.contains(&name)
         || slot_of(name).is_some()
@@ -27,7 +26,6 @@ pub fn is_data_file(name: &str) -> bool {
 }
 
 /// Returns whether the file belongs in the log directory, where it is written in whole blocks.
-#[doc(hidden)]
 pub fn is_in_log_dir(name: &str) -> bool {
     slot_of(name).is_some() || name == newest::FILE_NAME
 }

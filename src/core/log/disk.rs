@@ -81,7 +81,6 @@ pub trait Disk {
     /// Writes all of `buf` or fails. The data is not durable until [`Disk::sync`].
     fn write_at(&self, file: &Self::File, offset: u64, buf: &[u8]) -> Result<(), Errno>;
     /// Like [`Disk::write_at`], for consecutive parts.
-    #[doc(hidden)]
     fn write_parts_at(&self, file: &Self::File, offset: u64, parts: &[&[u8]]) -> Result<(), Errno> {
         self.write_at(file, offset, &parts.concat())
     }
@@ -90,11 +89,9 @@ pub trait Disk {
     fn sync(&self, file: &Self::File) -> Result<(), Errno>;
     /// Starts writing the file's cached data to the disk, so that the next [`Disk::sync`] has less
     /// to wait for. Makes nothing durable, and leaves errors to that sync.
-    #[doc(hidden)]
     fn start_writeback(&self, _file: &Self::File) {}
     /// Frees the disk space of the file from `offset` on, if the file system can. Its length stays,
     /// and those bytes may then read as zero.
-    #[doc(hidden)]
     fn release_from(&self, _file: &Self::File, _offset: u64) -> Result<(), Errno> {
         Ok(())
     }

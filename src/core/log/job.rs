@@ -12,7 +12,6 @@ use falconer_wire::zxid::Zxid;
 use std::ops::Range;
 
 /// The bulk writes that the host may slow down in favour of the log.
-#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DeferrableWrites {
     pub snapshot: bool,

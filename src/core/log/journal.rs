@@ -213,7 +213,6 @@ impl Journal {
 
     /// Makes a snapshot due after this much logged payload at the latest, whatever the size of the
     /// tree.
-    #[doc(hidden)]
     pub fn limit_payload_between_snapshots(&mut self, bytes: u64) {
         self.space.schedule.limit_payload(bytes);
     }
@@ -702,7 +701,6 @@ impl Journal {
     }
 
     /// Panics if the state is inconsistent. For the simulator and tests.
-    #[doc(hidden)]
     pub fn assert_invariants(&self) {
         self.space.assert_invariants();
         assert!(

@@ -75,7 +75,6 @@ impl RecoveredLog {
 
     /// Like [`RecoveredLog::replay`], but starts at `after`, which must be a batch boundary and not
     /// before the snapshot.
-    #[doc(hidden)]
     pub fn replay_after<D: Disk>(
         &self,
         disk: &D,

@@ -34,7 +34,6 @@
 //! are opaque to this module.
 
 mod config;
-#[doc(hidden)]
 pub mod continuation;
 mod corrupt_range;
 mod directory;
@@ -43,7 +42,6 @@ mod error;
 pub mod feed;
 mod format;
 pub mod incoming;
-#[doc(hidden)]
 pub mod initial;
 pub mod inspect;
 mod job;
@@ -51,9 +49,7 @@ pub mod journal;
 mod kept_snapshots;
 mod load;
 pub mod loss;
-#[doc(hidden)]
 pub mod missing;
-#[doc(hidden)]
 pub mod newest;
 pub mod outgoing;
 pub mod recovery;
@@ -61,7 +57,6 @@ mod release;
 pub mod repair;
 mod retention;
 mod room;
-#[doc(hidden)]
 pub mod salvage;
 mod scan;
 mod scanned;
@@ -80,16 +75,10 @@ mod write_buffer;
 pub(crate) mod tests;
 
 pub use config::LogConfig;
-#[doc(hidden)]
 pub use directory::{is_data_file, is_in_log_dir};
-#[doc(hidden)]
 pub use job::DeferrableWrites;
 pub use job::LogJob;
 pub use journal::{DiskFailure, Journal, JournalEffect, LogWriteBuffer, LogWriteId};
-#[doc(hidden)]
-pub use repair as mend;
-#[doc(hidden)]
 pub use room::DiskRoom;
-#[doc(hidden)]
 pub use scanned::ScannedBatches;
 pub use superblock::{AckWatermark, EpochPromise};

@@ -188,19 +188,16 @@ impl RecoveredLog {
     }
 
     /// Returns the names of the segment files that are missing, and that the log does without.
-    #[doc(hidden)]
     pub fn missing_segments(&self) -> Vec<String> {
         self.missing_slots.iter().copied().map(file_name).collect()
     }
 
     /// Returns the header of the segment in which the log ends.
-    #[doc(hidden)]
     pub fn last_segment(&self) -> Option<SegmentHeader> {
         self.segments.last().map(|last| last.header)
     }
 
     /// Advances the superblock to the next run, in memory only. For `is_new`, see [`open_as`].
-    #[doc(hidden)]
     pub fn next_run(mut self, is_new: bool) -> RecoveredLog {
         let mut next = Superblock {
             boot: self.superblock.boot + 1,
@@ -218,7 +215,6 @@ impl RecoveredLog {
 
     /// Truncates a torn tail and writes the superblock from [`RecoveredLog::next_run`]. This must
     /// be the first write of a run.
-    #[doc(hidden)]
     pub fn begin_run<D: Disk>(&self, disk: &D) -> Result<(), RecoveryError> {
         if let Some(last) = self.segments.last() {
             let name = file_name(last.header.slot);
@@ -263,7 +259,6 @@ pub fn open_as<D: Disk>(
 
 /// Waits for another thread that reads the [`named_snapshot`], and returns that snapshot if its
 /// file is intact.
-#[doc(hidden)]
 pub type SnapshotVerdict = Box<dyn FnOnce() -> Option<SnapshotPointer>>;
 
 pub(super) fn without_verdict(settled: impl FnOnce()) -> impl FnOnce() -> Option<SnapshotVerdict> {
@@ -274,7 +269,6 @@ pub(super) fn without_verdict(settled: impl FnOnce()) -> impl FnOnce() -> Option
 }
 
 /// Another thread that loads the [`named_snapshot`] while recovery scans the log.
-#[doc(hidden)]
 pub trait ConcurrentLoad {
     /// Receives each batch after that snapshot, and the size of the segments that hold them. The
     /// scan may still fail later.
@@ -291,7 +285,6 @@ impl ConcurrentLoad for SnapshotVerdict {
 }
 
 /// Like [`sync_and_inspect_beside`], for a thread that needs no batches.
-#[doc(hidden)]
 pub fn sync_and_inspect<D: Disk>(
     disk: &D,
     settled: impl FnOnce() -> Option<SnapshotVerdict>,
@@ -302,7 +295,6 @@ pub fn sync_and_inspect<D: Disk>(
 /// Like [`inspect`], but reads stable storage. For `settled`, see [`open_as`]. If it starts a load,
 /// the log is scanned on the assumption that the snapshot is intact, and the inspection is repeated
 /// if it is not.
-#[doc(hidden)]
 pub fn sync_and_inspect_beside<D: Disk, L: ConcurrentLoad>(
     disk: &D,
     settled: impl FnOnce() -> Option<L>,

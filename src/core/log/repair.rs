@@ -41,7 +41,6 @@ pub fn open<D: Disk>(
 }
 
 /// The part of [`open`] that modifies nothing.
-#[doc(hidden)]
 pub fn inspect<D: Disk>(
     disk: &D,
     settled: impl FnOnce() -> Option<SnapshotVerdict>,
@@ -50,7 +49,6 @@ pub fn inspect<D: Disk>(
 }
 
 /// Turns corruption that peers can repair into a result with a [`CorruptRange`].
-#[doc(hidden)]
 pub fn accept_repairable<D: Disk>(
     disk: &D,
     inspected: Result<RecoveredLog, RecoveryError>,

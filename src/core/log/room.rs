@@ -4,7 +4,6 @@
 //! keep history take what remains.
 
 /// What the host knows about the disk.
-#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskRoom {
     /// Free bytes of the log's file system.

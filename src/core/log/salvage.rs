@@ -113,7 +113,6 @@ fn salvage_with<D: Disk>(
 
 impl LogCorruption {
     /// Returns the log of [`salvage`].
-    #[doc(hidden)]
     pub fn inspect_as_old_copy<D: Disk>(&self, disk: &D) -> Option<RecoveredLog> {
         salvage(disk).map(|salvaged| salvaged.log)
     }

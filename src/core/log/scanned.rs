@@ -13,7 +13,6 @@ use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
 
-#[doc(hidden)]
 pub struct ScannedBatches {
     /// The end of the last batch taken. `None` once a frame was left to the regular replay, which
     /// also reports any error in it.
@@ -59,7 +58,6 @@ impl ScannedBatches {
 impl RecoveredLog {
     /// Returns whether a tree that was loaded from `snapshot`, and has applied scanned batches up
     /// to `applied`, is a committed state of this history.
-    #[doc(hidden)]
     pub fn confirms(&self, snapshot: SnapshotPointer, applied: Zxid) -> bool {
         self.snapshot == Some(snapshot)
             && (applied <= self.committed.max(snapshot.position.zxid)

@@ -13,7 +13,6 @@ use falconer_wire::zxid::Zxid;
 impl RecoveredLog {
     /// Returns whether the superblock is older than the log. It may then lack promises that this
     /// server has made.
-    #[doc(hidden)]
     pub fn has_stale_superblock(&self) -> bool {
         self.superblock.promised_epoch < self.tail.zxid.epoch()
             || self.superblock.slots < self.slots
@@ -21,7 +20,6 @@ impl RecoveredLog {
 
     /// Returns the highest zxid that the other files prove this server to have acknowledged, if the
     /// log ends before it.
-    #[doc(hidden)]
     pub fn lost_writes<D: Disk>(&self, disk: &D) -> Option<Zxid> {
         let superblock = &self.superblock;
         let watermarks = superblock

@@ -270,7 +270,6 @@ impl Superblock {
 
     /// Returns whether the watermarks name another disk, which means that this server is or was
     /// part of an ensemble.
-    #[doc(hidden)]
     pub fn has_seen_peers(&self) -> bool {
         self.seen
             .iter()
@@ -280,7 +279,6 @@ impl Superblock {
     /// Returns the id that the directory is bound to, if any. [`Superblock::server`] is 0 both for
     /// member 0 and for a server that began standalone without an id. Once such a server has peers,
     /// its own watermark tells its id.
-    #[doc(hidden)]
     pub fn bound_id(&self) -> Option<u64> {
         let own = self.seen.iter().find(|seen| {
             seen.is_used() && seen.incarnation == self.incarnation && self.has_seen_peers()

@@ -20,7 +20,6 @@ const RIVALS_MAX: usize = 8;
 const FREE_FOR_MS: u64 = 10_000;
 
 /// Why an authenticated handshake results in no link.
-#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IdVerdict {
     /// No process holds the id, but the dialler only probes.
@@ -51,7 +50,6 @@ impl Holder {
 }
 
 /// The process at the other end of each open link, and the other processes that claim its id.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 pub struct IdHolders {
     holders: BTreeMap<u16, Holder>,
@@ -151,7 +149,6 @@ impl IdHolders {
 
 /// What the peers say about this process's own id, and whether it must leave that id to another
 /// process.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct IdStandby {
     /// Each peer's last verdict, and since when it has given it.

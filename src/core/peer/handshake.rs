@@ -156,7 +156,6 @@ impl PeerHandshake {
 
     /// Like [`PeerHandshake::dial`], but only asks `peer` whether another process holds this
     /// server's id.
-    #[doc(hidden)]
     pub fn probe(
         me: PeerHello,
         peer: u16,
@@ -249,14 +248,12 @@ impl PeerHandshake {
     }
 
     /// Tells a listener which processes have links with it.
-    #[doc(hidden)]
     pub fn set_holders(&mut self, holders: IdHolders) {
         self.holders = holders;
     }
 
     /// After a successful handshake, returns the reason why the connection must not be used as a
     /// link.
-    #[doc(hidden)]
     pub fn id_verdict(&self) -> Option<IdVerdict> {
         self.verdict
     }
@@ -294,7 +291,6 @@ impl PeerHandshake {
 
     /// Returns the refusal that is due if both servers have data, and the peer's Hello claims
     /// another cluster.
-    #[doc(hidden)]
     pub fn cluster_mismatch(&self) -> Option<HandshakeRefusal> {
         let (peer, _) = self.theirs.as_ref()?;
         let differs = peer.has_history && self.me.has_history && peer.cluster != self.me.cluster;
@@ -306,7 +302,6 @@ impl PeerHandshake {
 
     /// After a refused handshake, returns this server's cluster id if the peer has proved that its
     /// ensemble supersedes that one.
-    #[doc(hidden)]
     pub fn superseded_cluster(&self) -> Option<u128> {
         self.is_superseded.then_some(self.me.cluster)
     }

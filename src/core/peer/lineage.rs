@@ -20,7 +20,6 @@ pub const REBUILT_THERE: &str = "`falconer recover` has rebuilt its ensemble fro
 pub const REPLACED_THERE: &str =
     "it has the history that `falconer recover` has replaced with this server's";
 /// The explanation for a peer whose ensemble was rebuilt from the same one as this server's.
-#[doc(hidden)]
 pub const REBUILT_BOTH: &str = "`falconer recover` has rebuilt both from the same ensemble";
 
 /// Returns the cluster id of an ensemble that is rebuilt from `old`.

@@ -11,7 +11,6 @@
 
 mod duplicates;
 mod handshake;
-#[doc(hidden)]
 pub mod lineage;
 mod mac;
 mod queue;
@@ -23,7 +22,6 @@ mod secret;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
 pub use duplicates::{IdHolders, IdStandby, IdVerdict};
 pub use handshake::{HANDSHAKE_BYTES_MAX, HandshakeOutcome, PeerHandshake, PeerHello, TlsBinding};
 pub use mac::{FrameMac, MAC_BYTES, PING, SessionKeys, frame_around};

@@ -42,7 +42,6 @@ pub struct ReplicationView<'a> {
 impl<'a> ReplicationView<'a> {
     /// Returns the line at which peers dial `server` if its own list omits it: the committed one,
     /// or else the newest in its log.
-    #[doc(hidden)]
     pub fn line_of(&self, server: u16, committed: Option<&'a Members>) -> Option<&'a Member> {
         committed
             .into_iter()
@@ -113,14 +112,12 @@ impl Roster {
     }
 
     /// Sets the peers of an edited configuration file.
-    #[doc(hidden)]
     pub fn set_configured(&mut self, configured: Vec<PeerAddress>) {
         self.configured = configured;
         self.is_edited = true;
     }
 
     /// Says that a membership with a lower version dates from before a rebuild.
-    #[doc(hidden)]
     pub fn set_rebuilt_before(&mut self, version: u64) {
         self.rebuilt_before = version;
         self.is_edited = true;

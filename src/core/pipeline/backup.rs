@@ -89,7 +89,6 @@ impl BackupSource {
     }
 
     /// Like [`BackupSource::batches`], but releases the view first.
-    #[doc(hidden)]
     pub fn into_batches<D: Disk>(
         self,
         disk: &D,

@@ -54,12 +54,10 @@ pub trait PipelineInputs {
     }
     /// Passes the fields of the messages among the next `max` peer events to `see`. May skip
     /// messages.
-    #[doc(hidden)]
     fn peek_messages(&self, _max: usize, _see: impl FnMut(&[u8])) {}
     /// Closes a link at once and discards its remaining events.
     fn refuse(&mut self, peer: u16, why: &'static str);
     /// Returns false only if a shard's ring is empty.
-    #[doc(hidden)]
     fn has_requests(&self, _shard: usize) -> bool {
         true
     }

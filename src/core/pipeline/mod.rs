@@ -27,11 +27,9 @@ pub use effects::{CoreControl, PipelineEffect, ShardMessage};
 pub use inputs::{ClockReading, PeerEvent, PipelineInputs};
 pub use load::{LoadError, load_snapshot, load_state, replay};
 pub use steps::apply_stage::ApplyStageConfig;
-#[doc(hidden)]
 pub use steps::apply_stage::ApplyStageOptions;
 pub use steps::iteration::{Pipeline, PipelineConfig};
 pub use steps::stopping::ANSWERS_MS;
 pub use timeline::BatchTimeline;
 pub use tree::AppliedTree;
-#[doc(hidden)]
 pub use work::LoadPermit;

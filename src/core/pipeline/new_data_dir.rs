@@ -24,7 +24,6 @@ const CHUNK_BYTES: usize = 1 << 20;
 const FIRST_MINUTE: i64 = 29_453_760;
 /// A clock or an operator cannot raise the epoch beyond this, which leaves half of the positive
 /// zxids for elections.
-#[doc(hidden)]
 pub const REQUESTED_EPOCH_MAX: u32 = 1 << 30;
 
 /// Returns the epoch at which a new history starts. `known` is the highest epoch that an earlier
@@ -32,7 +31,6 @@ pub const REQUESTED_EPOCH_MAX: u32 = 1 << 30;
 ///
 /// The clock orders the histories that have left no trace. It counts minutes, because a session id
 /// holds only 24 bits of the epoch.
-#[doc(hidden)]
 pub fn birth_epoch(known: u32, wall_ms: i64) -> u32 {
     let minutes = (wall_ms / 60_000 - FIRST_MINUTE).clamp(0, REQUESTED_EPOCH_MAX.into());
     known.max(minutes as u32).saturating_add(EPOCH_JUMP)

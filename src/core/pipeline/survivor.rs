@@ -49,7 +49,6 @@ impl Survivor {
     }
 
     /// Makes the new ensemble start above `epoch`, which another history has reached.
-    #[doc(hidden)]
     pub fn start_after(&mut self, epoch: u32) {
         self.epoch = self.epoch.max(epoch);
     }

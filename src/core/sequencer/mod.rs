@@ -109,7 +109,6 @@ impl Sequencer {
 
     /// Panics if the state of the sequencer or of replication is inconsistent. Call between the
     /// steps of the pipeline.
-    #[doc(hidden)]
     pub fn assert_invariants(&self) {
         self.cx.zab.assert_invariants();
         self.cx.proposals.assert_invariants(&self.cx.zab);
@@ -171,7 +170,6 @@ impl Sequencer {
 
     /// Whether this server serves and its disk is admitted, so that it no longer replays past
     /// memberships.
-    #[doc(hidden)]
     pub fn has_caught_up(&self) -> bool {
         self.takes_clients() && !self.cx.zab.awaits_admission()
     }

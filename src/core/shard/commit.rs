@@ -23,7 +23,6 @@ impl Shard {
 
     /// Like [`Shard::apply`]. Unless the batch `is_last`, the caller must apply the next one before
     /// any other call.
-    #[doc(hidden)]
     pub fn apply_in_sequence(&mut self, committed: &Arc<CommittedBatch>, is_last: bool) {
         self.readers.on_batch(&mut self.cx, committed);
         if let Some(batch) = committed.batch() {

@@ -50,7 +50,6 @@ const WATCHES_MAX: usize = 2000;
 
 impl Shard {
     #[inline]
-    #[doc(hidden)]
     pub fn report(&self) -> ShardReport {
         let ConnectionUsage {
             unparsed_bytes,
@@ -124,7 +123,6 @@ impl Shard {
     }
 
     /// Returns the session and the identity of each authenticated client.
-    #[doc(hidden)]
     pub fn identities(&self) -> Vec<(i64, String)> {
         self.conns()
             .map(|conn| (conn.session, shortened(&conn.ids.name())))

@@ -30,16 +30,11 @@ pub use actions::ShardAction;
 pub use config::{ConnectionCounts, ShardConfig};
 pub use connection::conn;
 pub use inspect::{NodeWatcher, WatchPage, WatchSample};
-#[doc(hidden)]
 pub use limits::budgets::SharedBudgets;
-#[doc(hidden)]
 pub use limits::memory_levels::HostReserves;
-#[doc(hidden)]
 pub use limits::memory_meter::MemoryMeter;
-#[doc(hidden)]
 pub use limits::memory_pool::{SESSION_BYTES, SOCKET_BYTES};
 pub use limits::{bounds, rates};
-#[doc(hidden)]
 pub use monitoring::audit_lines::AuditLines;
 pub use monitoring::counters::ShardCounters;
 pub use monitoring::metrics::ShardReport;
@@ -47,8 +42,6 @@ pub use monitoring::{meter, sampler};
 pub use read::long_reads::{LongRead, LongReply};
 pub use read::reads;
 pub use session::login_throttle;
-#[doc(hidden)]
-pub use session::login_throttle as guesses;
 pub use write::credit::CreditPool;
 
 use crate::handoff::message::ToSequencer;
@@ -85,7 +78,6 @@ impl Shard {
     }
 
     /// Creates a shard that shares those budgets with the others that have the same `budgets`.
-    #[doc(hidden)]
     pub fn with_budgets(
         mut config: ShardConfig,
         state: Arc<TreeView>,
@@ -237,7 +229,6 @@ impl Shard {
     }
 
     /// Returns whether [`Shard::submits`] has records.
-    #[doc(hidden)]
     #[inline]
     pub fn has_submits(&self) -> bool {
         !self.cx.submits.is_empty()
@@ -254,7 +245,6 @@ impl Shard {
     }
 
     /// Like [`Shard::take_audit_lines`], without building the text of all lines at once.
-    #[doc(hidden)]
     pub fn take_compact_audit_lines(&mut self) -> AuditLines {
         self.cx.audit.take_lines()
     }
@@ -290,7 +280,6 @@ impl Shard {
     }
 
     /// Returns whether any commit may produce output here, whatever the watches are.
-    #[doc(hidden)]
     #[inline]
     pub fn awaits_any_commit(&self) -> bool {
         !self.readers.consumers.is_empty()
@@ -341,7 +330,6 @@ impl Shard {
 
     /// Sets whether clients may replace the whole tree (`admin.restore.enabled`). They may by
     /// default, if they are operators.
-    #[doc(hidden)]
     pub fn set_restore_enabled(&mut self, enabled: bool) {
         self.writes.restore_enabled = enabled;
     }

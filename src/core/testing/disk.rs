@@ -317,13 +317,11 @@ impl SimDisk {
     }
 
     /// Limits the total size of the files.
-    #[doc(hidden)]
     pub fn set_capacity(&self, bytes: u64) {
         self.0.borrow_mut().capacity_bytes = Some(bytes);
     }
 
     /// Returns `None` if the disk has no limit.
-    #[doc(hidden)]
     pub fn free_bytes(&self) -> Option<u64> {
         self.0.borrow().free_bytes()
     }

@@ -6,7 +6,6 @@ use super::heap::bytes_mut;
 use super::path::HashedPath;
 
 /// Where a bit flips.
-#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BitFlip {
     Data,
@@ -20,7 +19,6 @@ pub enum BitFlip {
 impl TreeState {
     /// Flips the bit of an existing node that `pick` selects. The node must have a name and data.
     /// Published views are not affected.
-    #[doc(hidden)]
     pub fn flip_bit(&mut self, path: &str, flip: BitFlip, pick: u32) {
         let mut location = self.locate_existing(path).expect("the node exists");
         let hashed = HashedPath::of(path);

@@ -59,7 +59,6 @@ mod walk;
 pub(crate) use acl::is_acl;
 pub use acl::{AclId, PERMS_ALL};
 pub use apply::{ApplyOptions, ApplyOutput, ChangeKind, NodeChange, OpResult};
-#[doc(hidden)]
 pub use flip::BitFlip;
 pub use heap::{PrefaultTask, set_huge_pages, set_prefaulter};
 pub(crate) use hints::NodeHints;

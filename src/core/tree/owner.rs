@@ -34,7 +34,6 @@ impl NodeOwner {
     }
 
     /// Returns whether the node is ephemeral.
-    #[doc(hidden)]
     #[inline]
     pub fn is_session(self) -> bool {
         matches!(self, NodeOwner::Session(_))

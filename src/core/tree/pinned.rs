@@ -23,20 +23,17 @@ struct RecallMarks {
 impl TreeView {
     /// Returns the part of [`super::TreeState::memory_bytes`] that only older views reached when
     /// this one was published.
-    #[doc(hidden)]
     pub fn pinned_bytes(&self) -> usize {
         self.pinned.bytes
     }
 
     /// Whether the holder must stop waiting for anything remote, and either finish at once or drop
     /// this view.
-    #[doc(hidden)]
     pub fn is_recalled(&self) -> bool {
         self.applied().0 < self.pinned.marks.recalled_before.load(Ordering::Relaxed)
     }
 
     /// Whether the holder must drop this view now.
-    #[doc(hidden)]
     pub fn is_revoked(&self) -> bool {
         self.applied().0 < self.pinned.marks.revoked_before.load(Ordering::Relaxed)
     }

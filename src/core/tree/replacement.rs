@@ -52,7 +52,6 @@ impl TreeView {
 
     /// Estimates the memory of the tree that `session` has staged, erring on the high side. Reads
     /// only the start of each record.
-    #[doc(hidden)]
     pub fn replacement_bytes(&self, session: i64) -> usize {
         let mut head = Vec::with_capacity(DATA_LENGTH_END);
         let mut skipped = 0;

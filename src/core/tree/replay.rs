@@ -124,7 +124,6 @@ impl TreeState {
 }
 
 /// Applies consecutive batches to a state, without responses or watch events.
-#[doc(hidden)]
 pub struct LogReplayer {
     state: TreeState,
 }

@@ -223,7 +223,6 @@ impl TreeView {
     }
 
     /// Whether `cversion` is ClickHouse Keeper's, which also counts the sets of children's data.
-    #[doc(hidden)]
     pub fn counts_child_sets(&self) -> bool {
         self.root.child_sets.is_counting
     }
@@ -312,7 +311,6 @@ impl<'a> NodeRef<'a> {
 
     /// Returns what Keeper's `cversion` adds to ZooKeeper's.
     #[inline]
-    #[doc(hidden)]
     pub fn child_sets(&self) -> u32 {
         if self.view.counts_child_sets() {
             self.number().map_or(0, |number| {

@@ -86,7 +86,6 @@ impl Watches {
     }
 
     /// Returns the number of slots that take memory, whether or not they hold a path.
-    #[doc(hidden)]
     pub fn slot_count(&self) -> usize {
         self.paths.capacity()
     }

@@ -23,7 +23,6 @@ use backlog::EventBacklog;
 pub use backlog::PendingWatchEvent;
 use compaction::Compaction;
 use filter::FilterCounts;
-#[doc(hidden)]
 pub use filter::WatchFilter;
 pub(crate) use filter::{ChangeSlots, FilterProbe};
 use recursive::LastSearch;
@@ -413,7 +412,6 @@ impl Watches {
     }
 
     /// Returns the summary of these tables that other threads can read.
-    #[doc(hidden)]
     pub fn filter(&self) -> &Arc<WatchFilter> {
         &self.summary.filter
     }
@@ -671,7 +669,6 @@ impl Watches {
     }
 
     /// Returns the memory of the tables, which hold each path once.
-    #[doc(hidden)]
     pub fn memory_bytes(&self) -> usize {
         self.memory_bytes
     }

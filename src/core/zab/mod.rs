@@ -18,7 +18,6 @@
 mod config;
 mod context;
 mod election;
-#[doc(hidden)]
 pub mod explore;
 mod follower;
 mod leader;
@@ -46,7 +45,6 @@ use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
 pub use follower::HistoryConflict;
 pub use leader::TransferOutcome;
-#[doc(hidden)]
 pub use leader::priority;
 use leader::priority::PriorityAnnouncement;
 use protocol::message::{EncodedPeerMessage, ForwardResponseCode, PeerMessage};
@@ -57,7 +55,6 @@ pub use replication::{plan, positions};
 use role::{PreVoteDelay, ZabRole};
 use std::sync::Arc;
 use transitions::Cause;
-#[doc(hidden)]
 pub use voting::stop;
 use voting::voters::VersionedMembership;
 pub use voting::{quorum, voters, watermarks};

@@ -81,18 +81,15 @@ impl Zab {
     }
 
     /// On a leader, explains why a voter with a higher priority does not lead.
-    #[doc(hidden)]
     pub fn preferred_leader_note(&self) -> Option<String> {
         self.role.leader()?.preferred_leader_note(&self.cx)
     }
 
     /// Whether an operator has chosen this leader, which overrides the priorities.
-    #[doc(hidden)]
     pub fn is_chosen_leader(&self) -> bool {
         self.cx.priorities.is_leader_chosen()
     }
 
-    #[doc(hidden)]
     pub fn priority(&self) -> u32 {
         self.cx.priorities.of(self.cx.me())
     }
@@ -141,7 +138,6 @@ impl Zab {
     }
 
     /// Returns the highest zxid that this server knows to be committed, which its log may lack.
-    #[doc(hidden)]
     pub fn known_commit(&self) -> Zxid {
         self.committed().max(self.cx.watermarks.highest())
     }
@@ -188,14 +184,12 @@ impl Zab {
     }
 
     /// Returns how often this server has synchronized a learner without a snapshot.
-    #[doc(hidden)]
     pub fn diff_syncs(&self) -> u64 {
         self.cx.diff_syncs
     }
 
     /// Returns the id and the epoch of the last leader that this server has seen replaced because it
     /// crashed, hung or was cut off.
-    #[doc(hidden)]
     pub fn failed_leader(&self) -> Option<(u16, u32)> {
         self.cx.transitions.failed_leader()
     }

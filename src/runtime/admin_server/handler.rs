@@ -3,24 +3,11 @@
 //! It collects a report from every core and aggregates them; `admin` formats the result. Slow
 //! directory scans and long connection lists therefore do not delay clients.
 
-use crate::admin::api::{NodeWatchers, WATCHERS_MAX, Watcher};
+use falconer_admin::api::{NodeWatchers, WATCHERS_MAX, Watcher};
 
 use super::health::HealthMonitor;
 use super::peer_query::PeerQuery;
-use crate::admin::certificate::CertificateLife;
-use crate::admin::history::{self, LatencyTotals, StatsHistory};
-use crate::admin::integrity::IntegrityStatus;
-use crate::admin::refusals::RefusalWindow;
-use crate::admin::status::{AdminListener, DiskUsage, MemoryUsage, ServerStatus};
-use crate::admin::top::{LoadSample, Slow, StageLatencies, TopTracker};
-use crate::admin::write_path::WritePathWindow;
-use crate::admin::{
-    CertificateStatus, HostInfo, LastSnapshot, Latency, MemoryParts, MemoryPressure,
-    ReportedSettings, ResourceStats, ServerMode, ServerStats, StatsListings, Symptoms, fourletter,
-    keeper, membership,
-};
 use crate::audit::AuditLog;
-use crate::config::{AdminSection, Settings};
 use crate::control::{
     CoreHandle, CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, PipelineMessage,
     ServerShared, TAKE,
@@ -31,6 +18,19 @@ use crate::peer::links::SharedClusterState;
 use crate::peer::queries::{PEER_STATUS_WAIT, PeerResponse};
 use crate::repair::last_repair;
 use crate::ring::IoBackend;
+use falconer_admin::certificate::CertificateLife;
+use falconer_admin::history::{self, LatencyTotals, StatsHistory};
+use falconer_admin::integrity::IntegrityStatus;
+use falconer_admin::refusals::RefusalWindow;
+use falconer_admin::status::{AdminListener, DiskUsage, MemoryUsage, ServerStatus};
+use falconer_admin::top::{LoadSample, Slow, StageLatencies, TopTracker};
+use falconer_admin::write_path::WritePathWindow;
+use falconer_admin::{
+    CertificateStatus, HostInfo, LastSnapshot, Latency, MemoryParts, MemoryPressure,
+    ReportedSettings, ResourceStats, ServerMode, ServerStats, StatsListings, Symptoms, fourletter,
+    keeper, membership,
+};
+use falconer_config::{AdminSection, Settings};
 use falconer_core::conn_id::ConnId;
 use falconer_core::keeper::KeeperProfile;
 use falconer_core::log::snapshot;

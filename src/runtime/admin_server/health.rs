@@ -4,17 +4,17 @@
 //! the admin thread, which must not wait for peers: the first queries them, and the second evaluates.
 
 use super::peer_query::PeerQuery;
-use crate::admin::failures::FailureLog;
-use crate::admin::findings::{Finding, Severity, SurveyError, SurveyedServer};
-use crate::admin::fourletter::STATUS;
-use crate::admin::history::TICK_MS;
-use crate::admin::membership::ListedServer;
-use crate::admin::report::EnsembleReport;
-use crate::admin::status::ServerStatus;
-use crate::admin::{ProblemCounts, ServerStats, membership};
 use crate::control::ServerShared;
 use crate::peer::queries::PeerResponse;
 use crate::survey::PeerStatuses;
+use falconer_admin::failures::FailureLog;
+use falconer_admin::findings::{Finding, Severity, SurveyError, SurveyedServer};
+use falconer_admin::fourletter::STATUS;
+use falconer_admin::history::TICK_MS;
+use falconer_admin::membership::ListedServer;
+use falconer_admin::report::EnsembleReport;
+use falconer_admin::status::ServerStatus;
+use falconer_admin::{ProblemCounts, ServerStats, membership};
 use std::time::Duration;
 
 /// The figures in a finding change at every check, so it is logged again at most this often.

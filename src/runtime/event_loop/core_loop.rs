@@ -8,7 +8,6 @@
 //!
 //! The loop never awaits. It owns its thread until it exits, and blocks in its I/O ring when idle.
 
-use crate::config::TuningSection;
 use crate::control::{CoreMessage, ServerShared, Uptime};
 use crate::event_loop::pipeline::PipelineDriver;
 use crate::event_loop::shard::ShardDriver;
@@ -16,6 +15,7 @@ use crate::event_loop::wake_window::WakeWindow;
 use crate::os::sys;
 use crate::ring::{EVENTS_MAX, IoEvent, IoRing};
 use crate::thread_load::PollTime;
+use falconer_config::TuningSection;
 use falconer_config::thread_names::thread_name;
 use falconer_core::pipeline::ClockReading;
 use std::sync::Arc;

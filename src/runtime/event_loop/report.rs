@@ -1,10 +1,10 @@
 //! Builds one core's stats report: its counters, plus the lists that a command asks for.
 //! `admin_thread` aggregates the reports.
 
-use crate::admin::fourletter::{SESSIONS, STATUS, TOP};
-use crate::admin::{ConnectionStats, SessionStats, StatsListings};
 use crate::control::{CoreReport, TAKE};
 use crate::tls_layer::TlsLayer;
+use falconer_admin::fourletter::{SESSIONS, STATUS, TOP};
+use falconer_admin::{ConnectionStats, SessionStats, StatsListings};
 use falconer_core::pipeline::ClockReading;
 use falconer_core::shard::Shard;
 use falconer_core::shard::conn::{ClientConn, ConnPhase};

@@ -2,12 +2,11 @@
 //!
 //! An unknown level or module in a filter is an error, so that a typo cannot silence the log.
 
-#[doc(hidden)]
 pub use falconer_host::escape::{Escaped, escape_message, needs_escape};
 
 mod output;
 
-use crate::config::{LogFormat, Settings};
+use falconer_config::{LogFormat, Settings};
 use output::LogOutput;
 pub(crate) use output::{confine_writer, flush};
 use std::fmt::{self, Arguments, Display};
@@ -20,8 +19,7 @@ use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::reload::Handle;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
-/// The modules that a filter can name, one per line. A line is never removed: when a module moves,
-/// [`MOVED`] maps its old name.
+/// The modules that emit log events, one per line. `tests/tidy.rs` compares it with the source.
 const MODULES: &str = include_str!("modules.txt");
 /// Precedes the user's directives. Hides glommio's warnings about its own buffers, which the server
 /// does not use.
@@ -29,176 +27,6 @@ const LEADING_DIRECTIVES: &str = "glommio=error";
 /// Follows the user's directives, so that [`announce`] and [`announce_fatal`] are never filtered
 /// out.
 const TRAILING_DIRECTIVES: &str = concat!(module_path!(), "=info");
-
-/// Former log targets, and the current ones. The first match applies.
-const MOVED: &[(&str, &[&str])] = &[
-    (
-        "falconer_core::pipeline::install",
-        &["falconer_core::pipeline::steps::install"],
-    ),
-    (
-        "falconer_core::pipeline::integrity",
-        &["falconer_core::pipeline::steps::integrity"],
-    ),
-    (
-        "falconer_core::pipeline::iteration",
-        &["falconer_core::pipeline::steps::iteration"],
-    ),
-    (
-        "falconer_core::pipeline::replacement",
-        &["falconer_core::pipeline::steps::replacement"],
-    ),
-    (
-        "falconer_core::sequencer::members",
-        &["falconer_core::sequencer::ensemble::members"],
-    ),
-    (
-        "falconer_core::sequencer::memory",
-        &["falconer_core::sequencer::ensemble::memory"],
-    ),
-    (
-        "falconer_core::sequencer::pinned",
-        &["falconer_core::sequencer::leader::pinned"],
-    ),
-    (
-        "falconer_core::sequencer::replication",
-        &["falconer_core::sequencer::ensemble::replication"],
-    ),
-    (
-        "falconer_core::shard::client_limit",
-        &["falconer_core::shard::limits::client_limit"],
-    ),
-    (
-        "falconer_core::shard::connect",
-        &["falconer_core::shard::session::connect"],
-    ),
-    (
-        "falconer_core::shard::feeds",
-        &["falconer_core::shard::changes::feeds"],
-    ),
-    (
-        "falconer_core::shard::replay",
-        &["falconer_core::shard::changes::replay"],
-    ),
-    (
-        "falconer_core::zab::learners",
-        &["falconer_core::zab::replication::learners"],
-    ),
-    (
-        "falconer_core::zab::membership",
-        &["falconer_core::zab::voting::membership"],
-    ),
-    (
-        "falconer_core::zab::repair",
-        &["falconer_core::zab::replication::repair"],
-    ),
-    (
-        "falconer_core::zab::watermarks",
-        &["falconer_core::zab::voting::watermarks"],
-    ),
-    (
-        "falconer_core::zk_learners",
-        &["falconer_zookeeper::learners"],
-    ),
-    ("falconer_core", &["falconer_core", "falconer_zookeeper"]),
-    (
-        "falconer_runtime::admin_thread",
-        &["falconer_runtime::admin_server::handler"],
-    ),
-    (
-        "falconer_runtime::http",
-        &["falconer_runtime::admin_server::http"],
-    ),
-    (
-        "falconer_runtime::learners",
-        &["falconer_runtime::zk_learners"],
-    ),
-    (
-        "falconer_runtime::links",
-        &["falconer_runtime::peer::links"],
-    ),
-    (
-        "falconer_runtime::peers",
-        &["falconer_runtime::peer::driver"],
-    ),
-    (
-        "falconer_runtime::pipeline",
-        &["falconer_runtime::event_loop::pipeline"],
-    ),
-    (
-        "falconer_runtime::settings",
-        &["falconer_runtime::core_config"],
-    ),
-    (
-        "falconer_runtime::shard",
-        &["falconer_runtime::event_loop::shard"],
-    ),
-];
-
-/// The `falconer::` module paths that filters accept, and the log targets that they stand for. The
-/// first match applies.
-const TARGETS: &[(&str, &[&str])] = &[
-    ("falconer::pipeline::node", &["falconer_core::sequencer"]),
-    (
-        "falconer::pipeline::replica::notices",
-        &["falconer_core::shard::client_limit"],
-    ),
-    (
-        "falconer::pipeline::replica::session",
-        &["falconer_core::shard::connect"],
-    ),
-    ("falconer::pipeline::replica", &["falconer_core::shard"]),
-    ("falconer::pipeline::prepare", &["falconer_core::prepare"]),
-    (
-        "falconer::pipeline::quota",
-        &["falconer_core::prepare::quota"],
-    ),
-    (
-        "falconer::pipeline::learners",
-        &["falconer_core::zk_learners"],
-    ),
-    (
-        "falconer::pipeline",
-        &[
-            "falconer_core::sequencer",
-            "falconer_core::shard",
-            "falconer_core::prepare",
-            "falconer_core::zk_learners",
-        ],
-    ),
-    (
-        "falconer::server::pipeline",
-        &["falconer_core::pipeline::iteration"],
-    ),
-    ("falconer::server", &["falconer_core::pipeline"]),
-    (
-        "falconer::runtime::core_thread",
-        &["falconer_runtime::settings"],
-    ),
-    (
-        "falconer::runtime::pipeline::standing",
-        &["falconer_runtime::pipeline::role"],
-    ),
-    (
-        "falconer::runtime::readiness",
-        &["falconer_runtime::os::readiness"],
-    ),
-    ("falconer::runtime", &["falconer_runtime"]),
-    ("falconer::logging", &["falconer_runtime::logging"]),
-    ("falconer::cli", &["falconer_cli"]),
-    ("falconer::tree", &["falconer_core::tree"]),
-    ("falconer::zab::feeding", &["falconer_core::zab::learners"]),
-    (
-        "falconer::zab::leader::room",
-        &["falconer_core::zab::leader::transfer"],
-    ),
-    ("falconer::zab::mending", &["falconer_core::zab::repair"]),
-    (
-        "falconer::zab::witness",
-        &["falconer_core::zab::watermarks"],
-    ),
-    ("falconer::zab", &["falconer_core::zab"]),
-];
 
 type ReloadFilter = Box<dyn Fn(EnvFilter) -> Result<(), String> + Send + Sync>;
 
@@ -282,12 +110,10 @@ pub fn print_line(what: Arguments<'_>) {
 }
 
 /// Calls [`print_line`] with `eprintln!`-style arguments.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! stderr_line {
     ($($what:tt)*) => { $crate::logging::print_line(format_args!($($what)*)) };
 }
-#[doc(hidden)]
 pub use stderr_line;
 
 /// Prints a message regardless of the log filter: as a plain line, or as an info event if the log
@@ -328,7 +154,7 @@ fn filter(levels: &str) -> Result<EnvFilter, String> {
     directives
         .iter()
         .try_for_each(|directive| check(directive))?;
-    let directives: Vec<String> = directives.into_iter().flat_map(translate).collect();
+    let directives: Vec<String> = directives.into_iter().map(translate).collect();
     EnvFilter::try_new(format!(
         "{LEADING_DIRECTIVES},{},{TRAILING_DIRECTIVES}",
         directives.join(",")
@@ -353,12 +179,7 @@ fn check(directive: &str) -> Result<(), String> {
             LEVELS.join(", ")
         ));
     }
-    match module.filter(|module| {
-        *module != "falconer"
-            && !translate(module)
-                .iter()
-                .any(|target| is_known_module(target))
-    }) {
+    match module.filter(|module| *module != "falconer" && !is_known_module(&translate(module))) {
         Some(module) => Err(format!(
             "unknown log module {module:?}: expected {EXAMPLE}, with a prefix of one of {}",
             MODULES.trim().replace('\n', ", ")
@@ -377,28 +198,18 @@ fn is_known_module(module: &str) -> bool {
     MODULES.lines().any(|known| contains(module, known))
 }
 
-/// Rewrites a directive for a `falconer::` path or a moved module into directives for the targets
-/// that its events have.
-fn translate(directive: &str) -> Vec<String> {
-    rename(directive, TARGETS)
-        .iter()
-        .flat_map(|directive| rename(directive, MOVED))
-        .collect()
-}
-
-fn rename(directive: &str, names: &[(&str, &[&str])]) -> Vec<String> {
-    let translated = names.iter().find_map(|(path, targets)| {
-        let rest = directive
-            .strip_prefix(path)
-            .filter(|rest| rest.is_empty() || rest.starts_with([':', '=']))?;
-        Some(
-            targets
-                .iter()
-                .map(|target| format!("{target}{rest}"))
-                .collect(),
-        )
-    });
-    translated.unwrap_or_else(|| vec![directive.to_owned()])
+/// Rewrites `falconer::NAME` to the target of its events: the crate `falconer_NAME`, or else that
+/// module of `falconer_core`.
+fn translate(directive: &str) -> String {
+    let Some(path) = directive.strip_prefix("falconer::") else {
+        return directive.to_owned();
+    };
+    let name = path.split([':', '=']).next().unwrap_or_default();
+    if is_known_module(&format!("falconer_{name}")) {
+        format!("falconer_{path}")
+    } else {
+        format!("falconer_core::{path}")
+    }
 }
 
 #[cfg(test)]
@@ -406,25 +217,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_module_filter_of_a_release_is_accepted() {
-        let releases = [
-            include_str!("../../../tests/releases/0.1.0/log-modules.txt"),
-            include_str!("../../../tests/releases/0.2.0/log-modules.txt"),
-            include_str!("../../../tests/releases/0.3.0/log-modules.txt"),
-            include_str!("../../../tests/releases/0.4.0/log-modules.txt"),
-            include_str!("../../../tests/releases/0.5.0/log-modules.txt"),
-            include_str!("../../../tests/releases/0.6.0/log-modules.txt"),
-        ];
-        for module in releases.into_iter().flat_map(str::lines) {
-            assert!(filter(&format!("{module}=debug")).is_ok(), "{module}");
-        }
-    }
-
-    #[test]
     fn a_falconer_path_selects_the_events_of_its_crate() {
         let subscriber = tracing_subscriber::fmt()
             .with_env_filter(
-                filter("warn,falconer::zab=debug,falconer::runtime::peers=debug").unwrap(),
+                filter("warn,falconer::zab=debug,falconer::runtime::peer=debug").unwrap(),
             )
             .finish();
         tracing::subscriber::with_default(subscriber, || {
@@ -441,28 +237,13 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_follows_a_module_that_moved() {
-        assert_eq!(
-            translate("falconer::zab::feeding=debug"),
-            ["falconer_core::zab::replication::learners=debug"]
-        );
-        assert_eq!(
-            translate("falconer_core=off"),
-            ["falconer_core=off", "falconer_zookeeper=off"]
-        );
-        for target in MOVED.iter().flat_map(|(_, targets)| *targets) {
-            assert!(is_known_module(target), "{target}");
-        }
-    }
-
-    #[test]
     fn an_invalid_log_filter_is_an_error() {
         for fine in [
             "info",
             "DEBUG",
             "warn,falconer::zab=debug",
             "off, falconer=trace",
-            "falconer::runtime::http",
+            "falconer::runtime::admin_server::http",
             "falconer::runtime",
         ] {
             assert!(filter(fine).is_ok(), "{fine}");

@@ -360,7 +360,6 @@ pub(crate) fn is_open_once(file: &std::fs::File) -> bool {
 
 /// Returns whether another process has the file open. Fails unless the caller owns the file or is
 /// root.
-#[doc(hidden)]
 pub fn is_open_elsewhere(path: &std::path::Path) -> io::Result<bool> {
     match try_lease(&std::fs::File::open(path)?) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(true),

@@ -197,7 +197,7 @@ impl LinkQueries {
             return None;
         }
         let is_valid =
-            crate::admin::fourletter::argument_bytes(word, argument) == Some(argument.len());
+            falconer_admin::fourletter::argument_bytes(word, argument) == Some(argument.len());
         (is_valid && self.received < IN_FLIGHT_MAX).then(|| {
             self.received += 1;
             IncomingQuery {

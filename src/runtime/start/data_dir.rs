@@ -6,11 +6,11 @@
 
 use super::lost_writes::LostWrites;
 use super::random;
-use crate::config::{DataSection, Settings};
 use crate::fence;
 use crate::lifecycle::{self, StartError};
 use crate::os::files::FileDisk;
 use crate::preload::LoaderFeed;
+use falconer_config::{DataSection, Settings};
 use falconer_core::log::disk::Disk;
 use falconer_core::log::recovery::{self, FormatOptions, RecoveredLog, RecoveryError};
 use falconer_core::log::superblock::{self, Superblock};

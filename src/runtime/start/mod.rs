@@ -15,7 +15,6 @@ use crate::background::{self, BackgroundThreads};
 use crate::certificates::{self, Certificates};
 use crate::channel::commit_ring::commit_ring;
 use crate::channel::mesh::{byte_ring, slot_ring};
-use crate::config::{self, Settings};
 use crate::control::{CoreMessage, PipelineMessage, ServerShared};
 use crate::core_config;
 use crate::core_thread::{CoreThread, CoreThreadArgs, spawn};
@@ -42,6 +41,7 @@ use crate::progress::LoadPhase;
 use crate::resources::{self, ResourcePlan, SystemLimits};
 use crate::ring::IoBackend;
 use crate::zk_learners;
+use falconer_config::Settings;
 use falconer_config::placement::ThreadPlacement;
 use falconer_core::feed::{FeedHub, newest_change_file};
 use falconer_core::log::recovery::RecoveredLog;
@@ -82,7 +82,6 @@ pub struct ServeOptions<'a> {
 }
 
 /// Makes the settings that are cheap only before the process has threads and a large heap.
-#[doc(hidden)]
 pub fn prepare_process() {
     sys::reserve_descriptors(sys::raise_open_files().min(DESCRIPTORS_RESERVED));
     sys::use_small_pages();
@@ -661,7 +660,7 @@ fn audit_event(server: &ServerShared, operation: &str, result: &str) {
 
 /// Starts the audit log if it is enabled.
 fn audit_log(config: &Settings) -> Result<Option<AuditLog>, StartError> {
-    let config::AuditSection { enabled, file } = &config.audit;
+    let falconer_config::AuditSection { enabled, file } = &config.audit;
     let started = enabled
         .then(|| AuditLog::start(file.as_deref()))
         .transpose();

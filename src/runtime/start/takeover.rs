@@ -2,11 +2,11 @@
 //! other new servers have completed the switch, only ZooKeeper has the data, and an empty ensemble
 //! must not take its place.
 
-use crate::admin::status::ServerStatus;
-use crate::config::Settings;
 use crate::lifecycle::StartError;
 use crate::os::files::FileDisk;
 use crate::survey::{SurveyOptions, survey};
+use falconer_admin::status::ServerStatus;
+use falconer_config::Settings;
 use falconer_core::log::disk::Disk;
 use falconer_core::log::initial::{
     TAKEOVER_MARKER, discard_unsealed_takeover, is_unsealed_takeover,

@@ -7,7 +7,6 @@
 mod election;
 mod links;
 
-use crate::config::{self, Settings};
 use crate::control::{CoreMessage, CoreReport, PipelineMessage};
 use crate::core_config::tick_ms;
 use crate::event_loop::shard::ShardChannels;
@@ -15,6 +14,7 @@ use crate::lifecycle::{LifecycleEvent, StartError};
 use crate::os::abort::AbortOnPanic;
 use crate::os::listener::{ListenError, TcpListenSocket};
 use crate::peer::links::{LinkFailureKind, LinkFailureSource, LinkFailureThrottle};
+use falconer_config::{LearnersSection, Settings};
 use falconer_core::conn_id::ConnId;
 use falconer_core::pipeline::{ClockReading, CoreControl};
 use falconer_core::tree::TreeView;
@@ -47,7 +47,7 @@ pub(crate) struct ZkLearnerListeners {
 impl ZkLearnerListeners {
     /// Binds both ports without listening. Returns `None` if they are not configured.
     pub(crate) fn bind(
-        config: &config::LearnersSection,
+        config: &LearnersSection,
     ) -> Result<Option<ZkLearnerListeners>, ListenError> {
         if !config.are_expected() {
             return Ok(None);

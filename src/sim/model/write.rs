@@ -6,7 +6,7 @@ use super::{
     AclList, CONTAINER, Model, ModelMembership, ModelNodeVersion, ModelRequestContext, TTL_MARK,
     TTL_MS_MAX, WatchTriggerKind, old_tree, parent,
 };
-use crate::ask::{ReconfigSpec, SimRequest, write_multi_header};
+use crate::request::{ReconfigSpec, SimRequest, write_multi_header};
 use crate::server_list::MOVED_PORT;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;

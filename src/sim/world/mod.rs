@@ -34,8 +34,6 @@ use falconer_wire::zxid::Zxid;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
-pub use crate::compat::plan::run;
-
 mod beliefs;
 mod clients;
 mod consumers;
@@ -245,7 +243,6 @@ pub struct World {
 }
 
 /// Runs a plan to completion. Panics at the first violation.
-#[doc(hidden)]
 pub fn run_plan(plan: RunPlan) -> SimReport {
     let mut world = World::new(plan);
     world.run_faults();

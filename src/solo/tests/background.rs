@@ -213,7 +213,7 @@ fn a_disconnect_during_a_long_list_leaks_nothing() {
     assert!(
         shard.next_long_read().is_none()
             && shard.watches().is_empty()
-            && shard.stats().queued_bytes == 0
+            && shard.report().queued_bytes == 0
     );
 }
 
@@ -258,7 +258,7 @@ fn many_events_span_iterations_and_delay_only_their_watchers() {
     server.act();
     assert_eq!(xids(&server.frames(other)), [1, 8]);
     assert!(
-        server.shards[0].stats().events.iter().sum::<u64>() < 150_000,
+        server.shards[0].report().events.iter().sum::<u64>() < 150_000,
         "of 300,000"
     );
     server.settle();
@@ -269,7 +269,7 @@ fn many_events_span_iterations_and_delay_only_their_watchers() {
         }
         assert!(xids(&server.frames(client)) == expected, "client {at}");
     }
-    assert_eq!(server.shards[0].stats().queued_bytes, 0);
+    assert_eq!(server.shards[0].report().queued_bytes, 0);
 }
 
 #[test]

@@ -168,14 +168,14 @@ fn partial_requests_share_a_budget() {
     }
     server.act();
     assert_eq!(
-        (server.shards[0].stats().unparsed_bytes, closed(&server)),
+        (server.shards[0].report().unparsed_bytes, closed(&server)),
         (280_000, vec![])
     );
     // A small partial request is always allowed, as is any complete one.
     server.shards[0].receive(clients[2].conn, &partial_frame(1 << 20, 40_000)[..40_000]);
     server.act();
     assert_eq!(
-        (server.shards[0].stats().unparsed_bytes, closed(&server)),
+        (server.shards[0].report().unparsed_bytes, closed(&server)),
         (320_000, vec![])
     );
     // A client that continues a long request is closed; the others are unaffected.
@@ -184,20 +184,20 @@ fn partial_requests_share_a_budget() {
     assert_eq!(closed(&server), [clients[1]]);
     assert_eq!(
         (
-            server.shards[0].stats().unparsed_bytes,
-            server.shards[0].stats().partial_requests_closed
+            server.shards[0].report().unparsed_bytes,
+            server.shards[0].report().counters.partial_requests_closed
         ),
         (180_000, 1)
     );
     server.shards[0].receive(clients[0].conn, &vec![0; (1 << 20) + 4 - 140_000]);
     server.settle();
     assert_eq!(server.frames(clients[0])[0].0.xid, -8);
-    assert_eq!(server.shards[0].stats().unparsed_bytes, 40_000);
+    assert_eq!(server.shards[0].report().unparsed_bytes, 40_000);
     server.shards[0].closed(clients[2].conn);
     assert_eq!(
         (
-            server.shards[0].stats().unparsed_bytes,
-            server.shards[1].stats().unparsed_bytes
+            server.shards[0].report().unparsed_bytes,
+            server.shards[1].report().unparsed_bytes
         ),
         (0, 140_000)
     );
@@ -218,7 +218,7 @@ fn a_long_request_is_received_to_its_end() {
         }
     }
     assert!(!server.shards[0].take_output(one.conn).is_empty());
-    assert_eq!(server.shards[0].stats().unparsed_bytes, 0);
+    assert_eq!(server.shards[0].report().unparsed_bytes, 0);
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn a_request_that_began_while_others_waited_is_received_to_its_end() {
         server.shards[0].next_action(),
         Some(ShardAction::Pause(one.conn))
     );
-    assert_eq!(server.shards[0].stats().receive_pauses, 1);
+    assert_eq!(server.shards[0].report().counters.receive_pauses, 1);
     server.prepare();
     server.commit();
     assert!(
@@ -283,7 +283,7 @@ fn unread_output_shares_a_budget() {
             server.send(client, n, &get("/large", false));
         }
     }
-    let queued = |server: &SoloServer| server.shards[0].stats().queued_bytes;
+    let queued = |server: &SoloServer| server.shards[0].report().queued_bytes;
     // The first client gets responses until the total limit is reached; the second is limited to
     // its small budget.
     assert_eq!(queued(&server) / 100_000, 5);
@@ -321,9 +321,9 @@ fn slow_watchers_are_closed_earlier_under_memory_pressure() {
         server.call(writer, &create(&name));
         server.call(writer, &delete(&name));
     }
-    let stats = server.shards[0].stats();
+    let stats = server.shards[0].report();
     assert!(
-        stats.watchers_closed == 2 && stats.queued_bytes < 1_200_000,
+        stats.counters.watchers_closed == 2 && stats.queued_bytes < 1_200_000,
         "{stats:?}"
     );
 }
@@ -350,7 +350,7 @@ fn total_sessions_are_limited() {
     server.shards[0].receive(late.conn, &frame);
     server.settle();
     assert!(server.is_closed(late) && server.frames(late).is_empty());
-    assert_eq!(server.shards[0].stats().sessions_refused, 1);
+    assert_eq!(server.shards[0].report().counters.sessions_refused, 1);
     server.call(one, &Request::CloseSession);
     server.session(0);
 }
@@ -385,7 +385,7 @@ fn watches_are_limited() {
         [Code::NO_NODE, Code::SYSTEM_ERROR],
         "every connection may have a few watches"
     );
-    assert_eq!(server.shards[0].stats().watches_refused, 2);
+    assert_eq!(server.shards[0].report().counters.watches_refused, 2);
     assert_eq!(server.err(one, &get("/", false)), Code::OK);
 }
 
@@ -450,7 +450,13 @@ fn acl_length_follows_the_setting() {
         });
         assert_eq!(server.err(one, &request), expected, "{entries}");
     }
-    assert_eq!(server.shards[0].stats().writes_refused.invalid_acl, 1);
+    assert_eq!(
+        server.shards[0]
+            .report()
+            .counters
+            .writes_refused_invalid_acl,
+        1
+    );
 }
 
 #[test]
@@ -468,7 +474,7 @@ fn an_unfinished_handshake_times_out() {
     assert!(!server.is_closed(silent));
     server.wait(1);
     assert!(server.is_closed(silent));
-    assert_eq!(server.shards[0].stats().sessionless_expired, 1);
+    assert_eq!(server.shards[0].report().counters.sessionless_expired, 1);
 }
 
 #[test]

@@ -43,14 +43,14 @@ fn a_linearizable_read_waits_for_a_barrier() {
         [(7, Code::OK)],
         "the barrier has no response of its own"
     );
-    assert_eq!(server.shards[0].stats().outstanding, 0);
+    assert_eq!(server.shards[0].report().outstanding, 0);
 }
 
 #[test]
 fn reads_of_one_iteration_share_a_barrier() {
     let mut server = strict();
     let one = server.session(0);
-    let outstanding = |server: &SoloServer| server.shards[0].stats().outstanding;
+    let outstanding = |server: &SoloServer| server.shards[0].report().outstanding;
     turn(&mut server);
     server.send(one, 1, &get("/zookeeper", false));
     server.send(one, 2, &get("/zookeeper", false));

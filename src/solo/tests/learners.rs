@@ -30,8 +30,8 @@ fn copy_of(view: &TreeView) -> ZkTree {
 
 /// Returns everything that clients can observe in the tree, and the sessions.
 fn shown(tree: &ZkTree) -> (BTreeMap<String, String>, Vec<(i64, i32)>) {
-    let node = |(path, node): (&str, &falconer_zookeeper::FileNode)| {
-        let acl = if node.acl == falconer_zookeeper::FileAcl::OPEN {
+    let node = |(path, node): (&str, &falconer_zookeeper::ZkNode)| {
+        let acl = if node.acl == falconer_zookeeper::ZkAclId::OPEN {
             &[][..]
         } else {
             tree.acl(node.acl)

@@ -22,7 +22,7 @@ fn the_outstanding_limit_pauses_connections_with_pending_requests() {
     server.send(two, 0, &create("/b0"));
     server.send(two, 1, &create("/b1"));
     // Three requests of the first client, and one of the second because it had none pending.
-    assert_eq!(server.shards[0].stats().outstanding, 4);
+    assert_eq!(server.shards[0].report().outstanding, 4);
     server.shards[1].set_outstanding_elsewhere(4);
     let three = server.session(1);
     server.settle();
@@ -36,7 +36,7 @@ fn the_outstanding_limit_pauses_connections_with_pending_requests() {
     server.shards[1].set_outstanding_elsewhere(3);
     server.send(three, 0, &create("/c0"));
     server.send(three, 1, &create("/c1"));
-    assert_eq!(server.shards[1].stats().outstanding, 1);
+    assert_eq!(server.shards[1].report().outstanding, 1);
     server.settle();
     assert_eq!(errs(server.frames(three)), [Code::OK; 2]);
 }
@@ -102,7 +102,7 @@ fn connections_are_limited_per_address_and_in_total() {
             && accepted("[::ffff:127.0.0.1]:1", 4, 4),
         "loopback is exempt"
     );
-    assert_eq!(server.shards[0].stats().connections_rejected, 2);
+    assert_eq!(server.shards[0].report().counters.connections_rejected, 2);
     let strict = ShardConfig {
         loopback_exempt: false,
         ..shard_config

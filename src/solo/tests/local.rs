@@ -208,7 +208,7 @@ fn local_sessions_are_limited() {
         Code::OK
     );
     assert_eq!(server.connect(0, 0, [0; 16]).1, 0);
-    assert_eq!(server.shards[0].stats().sessions_refused, 1);
+    assert_eq!(server.shards[0].report().counters.sessions_refused, 1);
     server.call(all[1], &Request::CloseSession);
     assert_ne!(server.connect(0, 0, [0; 16]).1, 0);
 }

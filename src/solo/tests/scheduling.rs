@@ -62,7 +62,7 @@ fn reads_behind_a_write_are_charged_for_its_data() {
     requests.insert(0, set_large("/a", &LARGE));
     send_all(&mut server, one, &requests);
     commit_unread(&mut server);
-    let queued = server.shards[0].stats().queued_bytes as usize;
+    let queued = server.shards[0].report().queued_bytes as usize;
     assert!(
         queued < OUTPUT_BYTES_MAX + 2 * LARGE.len(),
         "{queued} bytes for 500 requests of 30"
@@ -92,7 +92,7 @@ fn reads_enlarged_by_other_writes_wait_or_are_closed() {
         server.prepare();
         send_all(&mut server, one, &requests);
         commit_unread(&mut server);
-        let queued = server.shards[0].stats().queued_bytes as usize;
+        let queued = server.shards[0].report().queued_bytes as usize;
         assert!(
             queued < 5 * OUTPUT_BYTES_MAX,
             "{queued} bytes, although a write follows: {is_followed}"
@@ -164,7 +164,7 @@ fn a_client_over_its_budget_waits_for_the_next_iteration() {
     }
     let served = TURN_WORK_MAX as usize / 1_000_000;
     assert_eq!(
-        server.shards[0].stats().queued_bytes as usize / 1_000_000,
+        server.shards[0].report().queued_bytes as usize / 1_000_000,
         served
     );
     assert!(server.shards[0].is_stalled());
@@ -210,9 +210,9 @@ fn expensive_writes_delay_only_each_other() {
         };
         send_all(&mut server, *client, &[Request::Extension(removal)]);
     }
-    assert_eq!(server.shards[0].stats().outstanding, 1, "the others wait");
+    assert_eq!(server.shards[0].report().outstanding, 1, "the others wait");
     send_all(&mut server, one, &[create("/small")]);
-    assert_eq!(server.shards[0].stats().outstanding, 2);
+    assert_eq!(server.shards[0].report().outstanding, 2);
     for _ in 0..3 {
         server.wait(100);
     }
@@ -283,7 +283,7 @@ fn passwords_of_the_super_user_are_tried_once_per_second() {
     );
     wait(&mut server);
     assert_eq!(server.frames(one).len() + server.frames(two).len(), 1);
-    assert_eq!(server.shards[0].stats().auth_failures, 2);
+    assert_eq!(server.shards[0].report().counters.auth_failures, 2);
 }
 
 #[test]

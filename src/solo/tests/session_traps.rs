@@ -306,7 +306,7 @@ fn handshakes_in_the_pipeline_are_limited() {
         .map(|session| start_handshake(&mut server, *session))
         .collect();
     server.act();
-    assert_eq!(server.shards[0].stats().outstanding, 64);
+    assert_eq!(server.shards[0].report().outstanding, 64);
     server.settle();
     let mut answered = |client| {
         ConnectResponse::decode(&server.take_received(client)[4..])
@@ -327,7 +327,7 @@ fn resumed_sessions_have_priority_over_new_ones() {
     let new = start_handshake(&mut server, 0);
     server.act();
     assert_eq!(
-        server.shards[0].stats().outstanding,
+        server.shards[0].report().outstanding,
         50,
         "the new one waits"
     );

@@ -543,18 +543,14 @@ fn a_client_of_another_ensemble_is_closed_without_a_response() {
         (Code::OK, Code::OK)
     );
     assert_eq!(server.err(client, &ask(b"here")), Code::OK);
-    assert_eq!(server.shards[0].stats().ensemble_auth.fail, 0);
+    assert_eq!(server.shards[0].report().counters.ensemble_auth_fail, 0);
     server.send(client, 1, &ask(b"there"));
     server.settle();
     assert!(server.frames(client).is_empty() && server.is_closed(client));
-    assert_eq!(
-        server.shards[0].stats().ensemble_auth,
-        falconer_core::compat::EnsembleAuthCounts {
-            success: 2,
-            fail: 1,
-            skip: 1
-        }
-    );
+    let counters = server.shards[0].report().counters;
+    assert_eq!(counters.ensemble_auth_success, 2);
+    assert_eq!(counters.ensemble_auth_fail, 1);
+    assert_eq!(counters.ensemble_auth_skip, 1);
 }
 
 #[test]

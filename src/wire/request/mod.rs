@@ -4,11 +4,9 @@
 //! Unknown opcodes and malformed records produce the same two errors as in ZooKeeper.
 
 pub mod extension;
-#[doc(hidden)]
 pub mod keeper;
 mod lists;
 mod multi;
-#[doc(hidden)]
 pub mod scan;
 mod set_watches;
 
@@ -59,7 +57,6 @@ pub mod opcode {
     pub const CLOSE_SESSION: i32 = -11;
 
     /// Returns whether `op` restores a client's watches after a reconnection.
-    #[doc(hidden)]
     #[inline]
     pub fn is_set_watches(op: i32) -> bool {
         matches!(op, SET_WATCHES | SET_WATCHES2)
@@ -310,7 +307,6 @@ impl<'a> Request<'a> {
 
     /// Like [`Request::decode`], which accepts any multi that some server may accept, but with this
     /// server's limit on its operations.
-    #[doc(hidden)]
     #[inline]
     pub fn decode_within(
         op: i32,

@@ -84,7 +84,6 @@ pub(super) fn skip_read_in_multi(r: &mut JuteReader<'_>) -> Option<i32> {
 
 impl<'a> MultiOps<'a> {
     /// See [`NodeWrite::all`].
-    #[doc(hidden)]
     #[inline]
     pub fn node_writes(&self) -> impl Iterator<Item = NodeWrite<'a>> + use<'a> {
         NodeWrite::all(opcode::MULTI, self.raw)

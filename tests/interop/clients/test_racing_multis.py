@@ -78,8 +78,3 @@ def test_an_ensemble_agrees_after_losing_its_leader():
             assert not re.search("inconsistent|digest", server.log())
     finally:
         ensemble.remove()
-
-
-def test_apply_threads_is_accepted_without_effect(make_server):
-    server = make_server(BASE | {"tuning.apply_threads": 3}).start()
-    assert re.search("tuning.apply_threads.* has no effect", server.log())

@@ -44,7 +44,6 @@ impl Default for ApplyStageConfig {
 }
 
 /// How a server uses the apply stage.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ApplyStageOptions {
     /// Without a core of its own, the stage is used only to catch up.
@@ -121,7 +120,6 @@ impl Pipeline {
     }
 
     /// Returns whether the server has a core for the apply stage.
-    #[doc(hidden)]
     pub fn has_apply_stage(&self) -> bool {
         self.apply_stage.options.has_core
     }

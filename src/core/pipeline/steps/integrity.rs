@@ -219,7 +219,6 @@ impl Pipeline {
 
     /// Corrupts a node and publishes the result, or returns false if another thread has the tree.
     /// See [`crate::tree::TreeState::flip_bit`].
-    #[doc(hidden)]
     pub fn flip_bit(&mut self, path: &str, flip: BitFlip, pick: u32) -> bool {
         if self.tree.is_lent() || self.installing.is_some() {
             return false;

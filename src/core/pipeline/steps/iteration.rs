@@ -139,7 +139,6 @@ impl Pipeline {
     }
 
     /// Replaces the configured server list of an ensemble member.
-    #[doc(hidden)]
     pub fn set_server_list(&mut self, configured: falconer_wire::members::Members) {
         self.sequencer.set_server_list(configured);
     }
@@ -151,7 +150,6 @@ impl Pipeline {
     }
 
     /// Connects the pipeline to the worker that stores the snapshots of peers.
-    #[doc(hidden)]
     pub fn set_load_permit(&mut self, permit: LoadPermit) {
         self.load_permit = permit;
     }
@@ -168,7 +166,6 @@ impl Pipeline {
         &self.journal
     }
 
-    #[doc(hidden)]
     pub fn deferrable_writes(&self) -> log::DeferrableWrites {
         let mut writes = self.journal.deferrable_writes();
         writes.snapshot &=
@@ -202,7 +199,6 @@ impl Pipeline {
     }
 
     /// Starts a leadership transfer on an operator's command, and returns whether it has begun.
-    #[doc(hidden)]
     pub fn move_leadership(
         &mut self,
         to: crate::zab::priority::LeadershipMove,
@@ -253,13 +249,11 @@ impl Pipeline {
     }
 
     /// Reports the free space of the log's disk.
-    #[doc(hidden)]
     pub fn set_disk_room(&mut self, room: DiskRoom) {
         self.journal.set_disk_room(room);
     }
 
     /// Reports the files that another program has deleted. Call repeatedly while there are any.
-    #[doc(hidden)]
     pub fn on_missing_files(&mut self, files: &log::missing::MissingFiles, now: ClockReading) {
         if self.begun && self.stage == ShutdownStage::Running {
             self.journal
@@ -276,7 +270,6 @@ impl Pipeline {
     }
 
     /// Like [`Pipeline::cap_tree_bytes`], if closing connections would free another `client_bytes`.
-    #[doc(hidden)]
     pub fn cap_tree_beside_clients(
         &mut self,
         bytes: usize,

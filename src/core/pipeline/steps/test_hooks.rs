@@ -5,18 +5,15 @@ use crate::feed::FeedHub;
 use crate::sequencer::Sequencer;
 
 impl Pipeline {
-    #[doc(hidden)]
     pub fn feed_hub(&self) -> &FeedHub {
         &self.feed
     }
 
-    #[doc(hidden)]
     pub fn sequencer_mut(&mut self) -> &mut Sequencer {
         &mut self.sequencer
     }
 
     /// Acts as if writing a snapshot had just verified the tree.
-    #[doc(hidden)]
     pub fn count_verified_snapshot(&mut self, now_ms: u64) {
         self.integrity.on_snapshot_verified();
         self.postpone_scrub(now_ms);

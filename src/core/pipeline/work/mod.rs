@@ -10,7 +10,6 @@ mod task;
 pub(super) mod tree_tasks;
 mod worker;
 
-#[doc(hidden)]
 pub use receive::LoadPermit;
 pub(super) use task::ValidationTask;
 pub use task::{BackgroundTask, FatalDiskError, SnapshotSource, TaskLane, TaskResult};

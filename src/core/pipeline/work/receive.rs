@@ -13,7 +13,6 @@ use std::sync::{Arc, Mutex};
 
 /// Connects a pipeline to the worker of its snapshot lane. It names the snapshot whose tree fits
 /// beside the current one, with its hash seed.
-#[doc(hidden)]
 #[derive(Clone, Default)]
 pub struct LoadPermit(Arc<Mutex<Option<(SnapshotPointer, u64)>>>);
 

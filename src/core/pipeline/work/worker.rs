@@ -41,14 +41,12 @@ impl<D: Disk + Clone> LaneWorker<D> {
 
     /// Lets this worker load a peer's snapshot while it arrives, and finish it with `run_jobs`. See
     /// [`crate::pipeline::Pipeline::set_load_permit`].
-    #[doc(hidden)]
     pub fn enable_fast_loads(&mut self, permit: LoadPermit, run_jobs: JobRunner) {
         self.receiver.permit = permit;
         self.receiver.run_jobs = run_jobs;
     }
 
     /// Frees the memory of a transfer that has stalled. Call after a long time without a task.
-    #[doc(hidden)]
     pub fn on_idle(&mut self) {
         self.receiver.release_memory();
     }

@@ -92,7 +92,6 @@ impl ValidationJob {
 
 impl Sequencer {
     /// Sets the rules that writes must meet while this server leads.
-    #[doc(hidden)]
     pub fn set_write_rules(&mut self, rules: crate::keeper::WriteRules) {
         self.cx.prepare.rules = rules;
     }

@@ -67,7 +67,6 @@ impl Shard {
 
     /// Reports that the client of a paused connection has sent or read bytes. Its pings are not
     /// received, so this renews its session instead.
-    #[doc(hidden)]
     pub fn on_client_progress(&mut self, id: ConnId) {
         let is_open = |conn: &&mut ClientConn| conn.phase == ConnPhase::Open;
         if let Some(conn) = self.cx.conns.get_mut(id).filter(is_open) {

@@ -48,7 +48,6 @@ pub(super) fn detect_framing(conn: &mut ClientConn, received: &[u8]) {
 
 impl Shard {
     /// Sets what this shard announces to Keeper's clients. The sequencer must have the same rules.
-    #[doc(hidden)]
     pub fn set_keeper_profile(&mut self, profile: KeeperProfile) {
         self.cx.keeper = Arc::new(profile);
     }
@@ -174,8 +173,8 @@ mod tests {
         );
         assert_eq!(
             (
-                shard.stats().partial_requests_closed,
-                shard.stats().unparsed_bytes
+                shard.report().counters.partial_requests_closed,
+                shard.report().unparsed_bytes
             ),
             (1, 0)
         );

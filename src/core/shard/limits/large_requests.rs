@@ -54,7 +54,6 @@ fn submitted_sequence(request: &QueuedRequest) -> Option<u32> {
 impl Shard {
     /// Panics unless the gate that `shards` share holds exactly what their connections wait for or
     /// use. Call after [`Shard::resume`], which ends reservations.
-    #[doc(hidden)]
     pub fn check_shared_accounts(shards: &[Shard]) {
         let mut reserved_bytes = 0;
         let mut tickets = Vec::new();

@@ -61,7 +61,6 @@ impl Shard {
     }
 
     /// Reports how many bytes clients have read of long sends that are still in flight.
-    #[doc(hidden)]
     pub fn on_output_read(&mut self, bytes: u64) {
         if bytes > 0 {
             self.cx.budgets.pool().on_output_read(bytes);
@@ -70,7 +69,6 @@ impl Shard {
 
     /// Restarts the deadlines of the requests that wait for memory while the kernel still has
     /// output for their clients. Call at every tick.
-    #[doc(hidden)]
     pub fn check_unread_output(&mut self, mut has_unread_output: impl FnMut(ConnId) -> bool) {
         let cx = &mut self.cx;
         let waiting = cx.scheduler.waiting_conns();
@@ -142,7 +140,6 @@ impl Shard {
 
     /// Returns the memory and the address of the client that holds the most, once clients hold half
     /// of what they may. Takes time linear in the number of connections.
-    #[doc(hidden)]
     pub fn largest_client(&self) -> Option<(u64, SocketAddr)> {
         if self.cx.budgets.pool().client_percent() < 50 {
             return None;
@@ -158,7 +155,6 @@ impl Shard {
 
     /// Returns whether the host must close this closing connection at once, so that its send in
     /// flight frees its buffer.
-    #[doc(hidden)]
     pub fn is_aborted(&self, id: ConnId) -> bool {
         self.cx.conns.get(id).is_some_and(|conn| conn.is_aborted)
     }

@@ -59,9 +59,6 @@ pub struct ReadCache {
     pub(crate) hints: NodeHints,
 }
 
-#[doc(hidden)]
-pub use ReadCache as ChildListCache;
-
 /// Caches the last long child list, because all watchers of a changed node request the same list.
 #[derive(Default)]
 struct LastChildList {

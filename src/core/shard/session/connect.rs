@@ -237,7 +237,6 @@ impl Shard {
     }
 
     /// Returns whether the server has a leader with a quorum, as far as this shard knows.
-    #[doc(hidden)]
     pub fn is_writable(&self) -> bool {
         self.cx.is_writable()
     }

@@ -294,7 +294,6 @@ static WANTS_HUGE_PAGES: AtomicBool = AtomicBool::new(false);
 
 /// Sets whether the trees of this process ask for transparent huge pages as they grow. This never
 /// affects results.
-#[doc(hidden)]
 pub fn set_huge_pages(is_wanted: bool) {
     WANTS_HUGE_PAGES.store(is_wanted, Ordering::Relaxed);
 }

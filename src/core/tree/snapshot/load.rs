@@ -345,7 +345,6 @@ impl SnapshotLoader {
     }
 
     /// Like [`SnapshotLoader::finish_with`], but more steps run as jobs.
-    #[doc(hidden)]
     pub fn finish_on(self, mut run_all: JobRunner) -> Result<TreeState, SnapshotLoadError> {
         self.finish_by(&mut run_all)
     }

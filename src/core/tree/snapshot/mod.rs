@@ -25,7 +25,6 @@ mod siblings;
 
 pub use encoder::SnapshotEncoder;
 pub use load::{SnapshotLoadError, SnapshotLoader};
-#[doc(hidden)]
 pub use siblings::JobRunner;
 pub use siblings::LoadJob;
 pub(crate) use siblings::run_in_order;
@@ -87,7 +86,6 @@ pub fn encode_head(out: &mut Vec<u8>, zxid: Zxid) {
     encode_head_with(out, zxid, false);
 }
 
-#[doc(hidden)]
 pub fn encode_head_with(out: &mut Vec<u8>, zxid: Zxid, counts_child_sets: bool) {
     record(out, HEAD, |out| {
         out.extend_from_slice(
@@ -110,7 +108,6 @@ pub(super) fn has_child_sets(bytes: impl Iterator<Item = u8>) -> bool {
 
 /// Appends the count of the preceding node, unless it is 0.
 #[inline]
-#[doc(hidden)]
 pub fn encode_child_sets(out: &mut Vec<u8>, count: u32) {
     if count != 0 {
         record(out, SETS, |out| put_u32(out, count));

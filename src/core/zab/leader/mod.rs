@@ -6,7 +6,6 @@
 //! which the others commit.
 
 mod preference;
-#[doc(hidden)]
 pub mod priority;
 mod transfer;
 

@@ -5,7 +5,6 @@ pub(super) mod identity;
 pub(super) mod membership;
 pub mod quorum;
 pub(super) mod restart;
-#[doc(hidden)]
 pub mod stop;
 pub mod voters;
 pub mod watermarks;

@@ -4,10 +4,10 @@
 //! port.
 
 use super::rights::digest_credentials;
-use crate::config::Settings;
 use falconer_auth::tls::ClientAuth;
 use falconer_client::blocking::login::start_sasl;
 use falconer_client::{SaslLogin, SessionError, SessionMachine};
+use falconer_config::Settings;
 
 /// What a client certificate means on the client ports.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -4,8 +4,8 @@
 use super::Outcome;
 use super::guard::Call;
 use super::link::InternalClient;
-use crate::admin::changes::TreeWrite;
-use crate::admin::web::HttpResponse;
+use falconer_admin::changes::TreeWrite;
+use falconer_admin::web::HttpResponse;
 use falconer_client::SessionTicket;
 use falconer_wire::code::Code;
 use falconer_wire::extension::ExtensionRequest;

@@ -7,9 +7,9 @@
 
 use super::guard::Call;
 use super::{Outcome, link};
-use crate::admin::feed_events::{self, FeedEvents};
-use crate::admin::web::{self, HttpResponse};
 use axum::response::{IntoResponse, Response};
+use falconer_admin::feed_events::{self, FeedEvents};
+use falconer_admin::web::{self, HttpResponse};
 use falconer_client::{Incoming, SessionError, SessionMachine, parse_feed_start};
 use falconer_core::tree::path;
 use falconer_wire::code::Code;

@@ -4,13 +4,13 @@
 use super::application::{ApplicationLogin, CertificateRule};
 use super::listener::Connection;
 use super::{HttpState, Outcome};
-use crate::admin::commands;
-use crate::admin::web::{self, HttpResponse};
 use axum::body::{Body, Bytes};
 use axum::extract::Request;
 use axum::http::Method;
 use axum::http::header::{AUTHORIZATION, HOST, HeaderMap, ORIGIN};
 use axum::http::request::Parts;
+use falconer_admin::commands;
+use falconer_admin::web::{self, HttpResponse};
 use falconer_config::rights::Right;
 use falconer_core::acl::identities::Identities;
 use falconer_core::acl::schemes::OPERATOR;

@@ -3,8 +3,8 @@
 
 use super::Outcome;
 use super::guard::Call;
-use crate::admin::web::HttpResponse;
 use crate::control::CoreMessage;
+use falconer_admin::web::HttpResponse;
 use falconer_client::{ClientEvent, ClientSession, SessionTicket};
 use falconer_wire::code::Code;
 use falconer_wire::request::Request;

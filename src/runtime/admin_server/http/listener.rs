@@ -5,10 +5,10 @@
 //! run at once than there are connections. Every read and write has a deadline.
 
 use super::HttpState;
-use crate::admin::web::HttpResponse;
 use crate::os::bind_tcp;
 use crate::tls_layer::HANDSHAKE_RECORD;
 use axum::Router;
+use falconer_admin::web::HttpResponse;
 use falconer_auth::tls::{Certificate, TlsAcceptor, reverify_client};
 use hyper::Request;
 use hyper::body::Incoming;

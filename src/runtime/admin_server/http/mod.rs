@@ -21,10 +21,7 @@ mod routes;
 mod sessions;
 mod tree;
 
-use crate::admin::ServerStats;
-use crate::admin::web::HttpResponse;
 use crate::certificates::HttpTls;
-use crate::config::{AdminSection, Settings};
 use crate::control::{
     CoreHandle, CoreMessage, FourLetterRequest, FourLetterRequester, ServerShared,
 };
@@ -32,6 +29,9 @@ use crate::os::files::FileDisk;
 use crate::os::sys;
 use application::CertificateRule;
 use downloads::Downloads;
+use falconer_admin::ServerStats;
+use falconer_admin::web::HttpResponse;
+use falconer_config::{AdminSection, Settings};
 use falconer_core::tree::TreeView;
 use listener::HttpListener;
 use rights::OperatorAuth;

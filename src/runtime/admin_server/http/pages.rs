@@ -3,10 +3,10 @@
 
 use super::guard::Call;
 use super::{Outcome, unblock};
-use crate::admin::web::{HttpResponse, Page};
-use crate::admin::{commands, keeper};
 use crate::control::CoreMessage;
 use crate::logging;
+use falconer_admin::web::{HttpResponse, Page};
+use falconer_admin::{commands, keeper};
 use falconer_config::rights::Right;
 use std::time::Duration;
 use tokio::sync::oneshot;

@@ -7,10 +7,10 @@
 
 use super::guard::{Call, discard};
 use super::link::{InternalClient, InternalResponse};
-use crate::admin::commands;
-use crate::admin::web::HttpResponse;
 use crate::os::memory;
 use axum::body::{Body, Bytes};
+use falconer_admin::commands;
+use falconer_admin::web::HttpResponse;
 use falconer_client::SessionTicket;
 use falconer_core::tree::PERMS_ALL;
 use falconer_core::tree::replacement::PARTS;

@@ -6,16 +6,16 @@
 //! operator can add such an ACL entry (`pipeline::root_acl`), and `world:anyone` never counts.
 //! After a failed login, further logins from the same address wait one second.
 
-use crate::config::Settings;
 use crate::core_config::auth_config;
 use crate::os::files::Directory;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use falconer_auth::digest::same_secret;
+use falconer_config::Settings;
 use falconer_core::acl::identities::Identities;
 use falconer_core::acl::schemes::OPERATOR;
 use falconer_core::acl::{AuthConfig, authenticate, claims_super, is_owner};
-use falconer_core::shard::guesses::LoginThrottle;
+use falconer_core::shard::login_throttle::LoginThrottle;
 use falconer_wire::record::{Acl, AuthId};
 use rustix::fs::OFlags;
 use std::fmt::Write as _;

@@ -4,8 +4,6 @@
 use super::guard::Call;
 use super::listener::Connection;
 use super::{HttpState, downloads, edits, ensemble, feed, pages, restore, sessions, tree};
-use crate::admin::commands::{self, RequiredBody};
-use crate::admin::web::{self, AdminDownload, HttpResponse, Page};
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
@@ -13,6 +11,8 @@ use axum::http::Method;
 use axum::http::header::ALLOW;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, on};
+use falconer_admin::commands::{self, RequiredBody};
+use falconer_admin::web::{self, AdminDownload, HttpResponse, Page};
 use falconer_config::rights::Right;
 use http_body_util::BodyExt;
 use std::pin::Pin;
@@ -314,7 +314,7 @@ async fn unmatched(state: Arc<HttpState>, is_admin: bool, request: Request) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::fourletter;
+    use falconer_admin::fourletter;
     use std::collections::BTreeSet;
 
     fn method(route: &Route) -> &'static str {

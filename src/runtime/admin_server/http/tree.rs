@@ -4,10 +4,10 @@
 
 use super::guard::Call;
 use super::{Outcome, unblock};
-use crate::admin::api::{self, MergedResponse, NodeWatchers, TreeLookup};
-use crate::admin::fourletter::{WATCHERS, path_argument};
-use crate::admin::web::{self, HttpResponse};
 use crate::control::CoreMessage;
+use falconer_admin::api::{self, MergedResponse, NodeWatchers, TreeLookup};
+use falconer_admin::fourletter::{WATCHERS, path_argument};
+use falconer_admin::web::{self, HttpResponse};
 use falconer_core::acl::identities::Identities;
 use falconer_core::acl::{perm, permits};
 use falconer_core::tree::{NodeRef, TreeView, path};

@@ -3,12 +3,12 @@
 
 use super::PipelineDriver;
 
-use crate::admin::obstacles::Obstacles;
-use crate::admin::status::ListChangeStatus;
-use crate::admin::{Learner, ReplicationStats, ServerMode};
 use crate::lifecycle::LifecycleEvent;
 use crate::peer::driver::PeerLinkDriver;
 use crate::peer::links::PeerConnector;
+use falconer_admin::obstacles::Obstacles;
+use falconer_admin::status::ListChangeStatus;
+use falconer_admin::{Learner, ReplicationStats, ServerMode};
 use falconer_core::pipeline::ClockReading;
 use falconer_core::sequencer::{PendingListChange, SequencerStats};
 use falconer_core::timing::LatencyHistogram;

@@ -29,7 +29,6 @@ pub(crate) use acknowledged::AcknowledgedRecord;
 pub(crate) use directory::Directory;
 pub use error::FilesError;
 pub(crate) use error::{io_remedy, setup_remedy};
-#[doc(hidden)]
 pub use quarantine::outside_quarantine;
 pub use read_only::ReadOnlyDisk;
 pub(crate) use segments::OpenSegment;
@@ -129,7 +128,6 @@ impl FileDisk {
 
     /// Returns the absolute paths that the data directory and the log directory had when they were
     /// opened.
-    #[doc(hidden)]
     pub fn dirs(&self) -> (&Path, &Path) {
         (self.data.path(), self.log().path())
     }

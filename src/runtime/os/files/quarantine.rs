@@ -24,7 +24,6 @@ pub(super) fn quarantine_dir_name(number: impl std::fmt::Display) -> String {
 
 /// Returns the directory that `dir` was quarantined from, or `dir` itself if it is not a quarantine
 /// directory.
-#[doc(hidden)]
 pub fn outside_quarantine(dir: &Path) -> &Path {
     dir.parent().filter(|_| is_quarantine(dir)).unwrap_or(dir)
 }
@@ -172,7 +171,6 @@ impl FileDisk {
     }
 
     /// Returns the oldest complete quarantine directory in the data directory, if there is one.
-    #[doc(hidden)]
     pub fn first_quarantine(&self) -> Option<PathBuf> {
         self.quarantine_dirs()
             .filter(|path| path.parent() == Some(self.data.path()))

@@ -1,7 +1,7 @@
 //! The shared state about duplicate server ids (`falconer_core::peer::IdHolders`), and how the log
 //! and `status` describe a conflict.
 
-use crate::admin::obstacles::DuplicateId;
+use falconer_admin::obstacles::DuplicateId;
 use falconer_core::peer::{IdHolders, IdStandby, IdVerdict};
 use std::net::IpAddr;
 

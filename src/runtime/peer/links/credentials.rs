@@ -2,9 +2,9 @@
 //! those that were current at its start.
 
 use super::PeerAddress;
-use crate::config::{LinkFiles, Settings};
 use crate::peer::fingerprints::SecretFingerprints;
 use falconer_auth::tls::{PeerTlsConfig, PeerTlsSession};
+use falconer_config::{LinkFiles, Settings};
 use falconer_core::peer::{PeerSecretKey, TlsBinding};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::SystemTime;

@@ -22,13 +22,13 @@ mod handshake;
 mod listen;
 
 use super::fingerprints::SecretFingerprints;
-use crate::admin::obstacles::{DuplicateId, RefusedPeer};
 use crate::os::listener::{ListenError, TcpListenSocket};
 pub(crate) use admission::LinkAdmission;
 use conflicts::IdConflicts;
 pub use credentials::{PeerCredentials, SharedPeerCredentials};
 use dial::DiallerEvent;
 pub use failure_log::{LinkFailureKind, LinkFailureSource, LinkFailureThrottle};
+use falconer_admin::obstacles::{DuplicateId, RefusedPeer};
 use falconer_auth::tls::{BadCertificate, PeerTlsSession};
 pub use falconer_core::peer::PeerAddress;
 use falconer_core::peer::{

@@ -121,7 +121,6 @@ impl Shard {
     }
 
     /// Returns whether the connection is closing because the lease has ended.
-    #[doc(hidden)]
     pub fn has_lost_lease(&self, id: ConnId) -> bool {
         let conn = self.cx.conns.get(id);
         conn.is_some_and(|conn| conn.lease == LeaseVerdict::Disconnect)

@@ -1,7 +1,7 @@
 //! The threads that produce downloads, and their priority.
 
-use crate::admin::web::HttpResponse;
 use crate::os::sys;
+use falconer_admin::web::HttpResponse;
 use std::thread;
 
 /// A view can be recalled once it takes about a third of the tree's limit. The margin covers small
