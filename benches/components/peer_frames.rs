@@ -14,7 +14,7 @@ fn session() -> Vec<SessionKeys> {
         has_history: true,
         incarnation: 9,
         uses: 1,
-        reads: 2,
+        reads: falconer_wire::link_version::CURRENT,
     };
     let mut said = Vec::new();
     let mut sides = [

@@ -17,7 +17,7 @@ fn session() -> (SessionKeys, SessionKeys) {
         has_history: true,
         incarnation: 9,
         uses: 1,
-        reads: 2,
+        reads: falconer_wire::link_version::CURRENT,
     };
     let mut heard = vec![Vec::new()];
     let mut dials = PeerHandshake::dial(us(2), 1, PeerSecretKey::none(), [1; 32], &mut heard[0]);

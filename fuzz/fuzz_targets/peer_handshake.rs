@@ -31,7 +31,7 @@ fuzz_target!(|data: &[u8]| {
         has_history: true,
         incarnation: 9,
         uses: 1,
-        reads: 2,
+        reads: falconer_wire::link_version::CURRENT,
     };
     let secret = PeerSecretKey::new(b"nobody in here knows it", None);
     let pieces = usize::from(*pieces).max(1);

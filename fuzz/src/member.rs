@@ -22,11 +22,11 @@ use falconer_sim::faulty_peer::{self, ProtocolFacts};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, BatchBuilder, LogPosition};
 use falconer_wire::create_mode::CreateMode;
+use falconer_wire::link_version;
 use falconer_wire::raw_batch::RawBatch;
 use falconer_wire::record::ConnectRequest;
 use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
 use falconer_wire::txn::{Op, Origin, Txn};
-use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -93,7 +93,7 @@ impl Default for Member {
             now_ms: 0,
         };
         for peer in OTHERS {
-            member.sequencer.peer_up(peer, version::NEWEST, 0);
+            member.sequencer.peer_up(peer, link_version::CURRENT, 0);
         }
         member
     }
@@ -302,11 +302,8 @@ impl Member {
     /// version would fail the handshake.
     fn reset_link(&mut self, peer: u16) {
         self.sequencer.peer_down(peer, self.now_ms);
-        self.sequencer.peer_up(
-            peer,
-            version::NEWEST.max(self.sequencer.zab().version()),
-            self.now_ms,
-        );
+        self.sequencer
+            .peer_up(peer, link_version::CURRENT, self.now_ms);
     }
 
     fn advance_time(&mut self, ms: u64) {

@@ -116,37 +116,6 @@ impl Obstacles {
             .map(|peer| format!("server {} is running, but {}", peer.id, peer.reason));
         Vec::from_iter(no_leader_reason.into_iter().chain(refusals)).join("; ")
     }
-
-    /// Parses the text `obstacle` of releases up to 0.5.0, which report nothing else.
-    pub(crate) fn from_released_text(text: &str) -> Obstacles {
-        let between = |text: &str, start: &str, end: char| {
-            Some(text.split_once(start)?.1.split_once(end)?.0.to_owned())
-        };
-        let refused_peer = |(before, after): (&str, &str)| {
-            Some(RefusedPeer {
-                id: before.rsplit(' ').next()?.parse().ok()?,
-                reason: after.split("; server ").next()?.into(),
-                cluster_id: between(after, "another cluster (", ','),
-            })
-        };
-        let duplicate_id = |id: String| {
-            Some(DuplicateId {
-                id: id.parse().ok()?,
-                rejected_address: between(text, ", at ", ','),
-            })
-        };
-
-        let parts = || text.split(" is running, but ");
-        Obstacles {
-            refused_peers: parts()
-                .zip(parts().skip(1))
-                .filter_map(refused_peer)
-                .collect(),
-            duplicate_id: between(text, "duplicate server id ", ':').and_then(duplicate_id),
-            awaits_admission: text.starts_with("this server has a new disk, which the quorum"),
-            startup: startup_progress(text).map(Into::into),
-        }
-    }
 }
 
 /// Returns the progress in the line with which `/readyz` reports that a server is loading its data.
@@ -155,41 +124,4 @@ pub(crate) fn startup_progress(line: &str) -> Option<&str> {
         line.strip_prefix("loading data")?
             .trim_start_matches([':', ' ']),
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The commands of earlier releases parse the text of this one, too.
-    #[test]
-    fn the_text_keeps_its_released_form() {
-        let duplicate = |address: Option<&str>| Obstacles {
-            duplicate_id: Some(DuplicateId {
-                id: 2,
-                rejected_address: address.map(Into::into),
-            }),
-            ..Obstacles::default()
-        };
-        let refused_peers = vec![
-            RefusedPeer::new(4, HandshakeRefusal::SecretWrong),
-            RefusedPeer::new(15, HandshakeRefusal::Cluster { ours: 1, theirs: 2 }),
-        ];
-        for obstacles in [
-            Obstacles::default(),
-            duplicate(None),
-            duplicate(Some("::1")),
-            Obstacles {
-                awaits_admission: true,
-                ..Obstacles::default()
-            },
-            Obstacles {
-                refused_peers,
-                ..Obstacles::default()
-            },
-        ] {
-            let text = obstacles.describe(Some("no response from: 2, 3".into()));
-            assert_eq!(Obstacles::from_released_text(&text), obstacles);
-        }
-    }
 }

@@ -76,8 +76,7 @@ pub struct ServerStatus {
     pub is_tree_full: bool,
     /// The server lacks the disk space for writes that grow the tree.
     pub is_disk_full: bool,
-    /// The peers that the server has links to. Standalone servers and releases before 0.4.0 report
-    /// neither this field nor those that follow.
+    /// The peers that the server has links to. `None` for a standalone server.
     pub links: Option<Vec<u16>>,
     /// `replication.leader_priority`.
     pub priority: Option<u32>,
@@ -90,12 +89,10 @@ pub struct ServerStatus {
     /// The time since the server lost its leader. `None` if it has one, or has had none since it
     /// started.
     pub leaderless_ms: Option<u64>,
-    /// Read it with `ServerStatus::obstacles`. Releases up to 0.5.0 report neither this field nor
-    /// those that follow.
-    pub obstacles: Option<Obstacles>,
+    pub obstacles: Obstacles,
     /// The linked peers that no longer share a secret with this server.
     pub secret_differs_from: Vec<u16>,
-    /// `io_uring` or `epoll`; empty for releases up to 0.6.0.
+    /// `io_uring` or `epoll`; empty if the server does not report it.
     pub io_backend: String,
     #[serde(flatten)]
     pub symptoms: Symptoms,
@@ -199,25 +196,18 @@ impl ServerStatus {
             logged_zxid: replication.logged_zxid,
             known_zxid: replication.known_zxid,
             leaderless_ms: replication.leaderless_ms,
-            obstacles: Some(Obstacles {
+            obstacles: Obstacles {
                 startup: stats
                     .loading_text
                     .as_deref()
                     .and_then(startup_progress)
                     .map(Into::into),
                 ..replication.obstacles
-            }),
+            },
             secret_differs_from: replication.secret_differs_from,
             io_backend: stats.io_backend.into(),
             symptoms: stats.symptoms.clone(),
         }
-    }
-
-    /// Returns the obstacles of a server of any release.
-    pub(crate) fn obstacles(&self) -> Obstacles {
-        self.obstacles
-            .clone()
-            .unwrap_or_else(|| Obstacles::from_released_text(&self.obstacle))
     }
 
     /// Returns the certificate that needs renewal most, for a server of any release.

@@ -19,10 +19,10 @@ use falconer_core::shard::ShardConfig;
 use falconer_core::shard::bounds::ShardLimits;
 use falconer_core::tree::TreeView;
 use falconer_core::zab::ZabConfig;
+use falconer_wire::data_format;
 use falconer_wire::limits::SEGMENT_BYTES;
 use falconer_wire::limits::{FRAME_BYTES_BASIC_MAX, READ_WORK_MAX, TURN_WORK_MAX};
 use falconer_wire::members::Members;
-use falconer_wire::version;
 
 /// Bounds of the interval at which session activity and expiry are handled. Within them it is an
 /// eighth of the tick time.
@@ -119,11 +119,11 @@ fn zab_config(config: &Settings, members: &MembersConfig, seed: u64) -> ZabConfi
     let may_be_stale = |list: &Members| members.may_change || list.servers().len() == 1;
     ZabConfig {
         version: if config.keeper.enabled {
-            version::KEEPER_CVERSION
+            data_format::KEEPER_CVERSION
         } else if config.client.frame_bytes_max > FRAME_BYTES_BASIC_MAX {
-            version::LARGE_TRANSACTIONS
+            data_format::LARGE_TRANSACTIONS
         } else {
-            version::NEWEST
+            data_format::DEFAULT
         },
         ensemble_since,
         election_timeout_ms: replication.election_timeout_ms,

@@ -2,8 +2,6 @@
 //! the status of the peers that it is connected to. For Apache ZooKeeper, the status is limited to
 //! what `srvr` reports.
 
-use falconer_admin::api::ServerResponses;
-
 use crate::peer::queries::{PEER_STATUS_WAIT, PeerResponse};
 use falconer_admin::findings::{SurveyError, SurveyedServer};
 use falconer_admin::fourletter::PEER_STATUS;
@@ -13,7 +11,6 @@ use falconer_admin::status::ServerStatus;
 use falconer_auth::tls::meaning;
 use falconer_client::blocking::four_letters::query;
 use rustls::ClientConfig;
-use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -308,46 +305,6 @@ pub(crate) fn complete_with(
         listed,
         ..EnsembleReport::default()
     }
-}
-
-/// Sends a four-letter command to the client port of every member except `own`, and returns the
-/// JSON responses by server id. `question` is the command with its argument. `port` is the client
-/// port to assume for members that list none.
-pub fn ask_others<T: DeserializeOwned + Send>(
-    membership: &str,
-    own: u16,
-    port: u16,
-    question: &[u8],
-    survey_options: &SurveyOptions,
-) -> ServerResponses<T> {
-    let others = membership::servers(membership)
-        .into_iter()
-        .filter(|server| server.id != own);
-    in_parallel(others, |server| {
-        (server.id, ask_json(&server, port, question, survey_options))
-    })
-}
-
-pub(crate) fn ask_json<T: DeserializeOwned>(
-    server: &ListedServer,
-    port: u16,
-    question: &[u8],
-    survey_options: &SurveyOptions,
-) -> Result<T, String> {
-    let answer = four_letters(
-        &client_address(server, port),
-        question,
-        Instant::now() + survey_options.patience,
-        survey_options,
-    );
-    let answer = answer.map_err(|error| describe_error(&error))?;
-    serde_json::from_str(&answer).map_err(|_| {
-        answer
-            .lines()
-            .next()
-            .unwrap_or("the server does not support this command")
-            .to_owned()
-    })
 }
 
 /// Calls `request` for each item on a thread of its own.

@@ -5,7 +5,7 @@ use crate::server_list::SimServerList;
 use falconer_core::pipeline::ClockReading;
 use falconer_core::testing::disk::SimDisk;
 use falconer_core::testing::random::SimRng;
-use falconer_wire::version;
+use falconer_wire::data_format;
 use std::rc::Rc;
 
 const WALL_MS: i64 = 1_700_000_000_000;
@@ -103,7 +103,7 @@ impl SimMachine {
             disk: Rc::new(disk),
             clock: MachineClock::roll(drift_ppm, rng),
             process: None,
-            reads: version::NEWEST,
+            reads: data_format::DEFAULT,
             paused_until_us: 0,
             paused_thread: (None, 0),
             slow_factor: 1,

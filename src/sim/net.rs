@@ -163,13 +163,12 @@ impl SimNetwork {
                 .is_some_and(|pipe| pipe.is_sending)
     }
 
-    /// Queues a message for a peer that supports `version`. Returns true if the link is idle, so
+    /// Queues a message. Returns true if the link is idle, so
     /// that the caller must transmit.
     pub(crate) fn enqueue(
         &mut self,
         from: u16,
         to: u16,
-        version: u16,
         message: EncodedPeerMessage,
         now_us: u64,
     ) -> bool {
@@ -179,9 +178,7 @@ impl SimNetwork {
         if is_heartbeat(&message) {
             pipe.heartbeat_us.get_or_insert(now_us);
         }
-        pipe.waiting
-            .get_or_insert_with(|| SendQueue::new(version))
-            .push(message);
+        pipe.waiting.get_or_insert_default().push(message);
         !pipe.is_sending
     }
 

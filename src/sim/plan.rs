@@ -5,7 +5,7 @@
 use crate::scenario::Story;
 use crate::server_list::SimServerList;
 use falconer_core::testing::random::SimRng;
-use falconer_wire::version;
+use falconer_wire::data_format;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -251,9 +251,6 @@ pub struct RunPlan {
     /// The servers have leader priorities.
     #[serde(default, skip_serializing_if = "is_default")]
     pub priorities: bool,
-    /// Servers exchange leases. Otherwise each takes its peers for an earlier release.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub leases: bool,
     /// Clients give up on a silent server, as stock clients do.
     #[serde(default, skip_serializing_if = "is_default")]
     pub read_timeouts: bool,
@@ -285,8 +282,6 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 const KINDS: usize = 21;
 /// The seeds with this remainder by 16 have leader priorities.
 const PRIORITY_SEEDS: u64 = 11;
-/// The seeds with this remainder by 16 have the links of an earlier release.
-const EARLIER_LINK_SEEDS: u64 = 4;
 /// The seeds with this remainder by 9 run in Keeper's mode.
 const KEEPER_SEEDS: u64 = 5;
 
@@ -328,7 +323,6 @@ impl RunPlan {
             scrubs: false,
             keeper_mode: false,
             priorities: false,
-            leases: false,
             read_timeouts: false,
             half_open: false,
             leaderless_ms: None,
@@ -378,7 +372,6 @@ impl RunPlan {
             founded: voters > 1 && rng.chance(20),
             tunes: true,
             adaptive_window: true,
-            leases: seed % 16 != EARLIER_LINK_SEEDS,
             read_timeouts: true,
             keeper_mode: seed % 9 == KEEPER_SEEDS,
             ..RunPlan::plain(seed)
@@ -464,9 +457,9 @@ impl RunPlan {
     /// Returns the protocol version that the ensemble reaches once every server is upgraded.
     pub(crate) fn newest_version(&self) -> u16 {
         if self.keeper_mode {
-            version::KEEPER_CVERSION
+            data_format::KEEPER_CVERSION
         } else {
-            version::NEWEST
+            data_format::DEFAULT
         }
     }
 

@@ -16,7 +16,7 @@ pub const BLOCK_BYTES: usize = 4096;
 pub const FRAME_BYTES_MAX: usize = 0xfffff;
 /// Largest accepted value of `jute.maxbuffer`: a node of 64 MiB with its path and ACL.
 pub const FRAME_BYTES_CEILING: usize = 65 << 20;
-/// Maximum size of a client frame until the ensemble uses `version::LARGE_TRANSACTIONS`.
+/// Maximum size of a client frame until the ensemble uses `data_format::LARGE_TRANSACTIONS`.
 pub const FRAME_BYTES_BASIC_MAX: usize = 8 << 20;
 /// Maximum frame size before a session exists. A `ConnectRequest` is 45 bytes.
 pub const HANDSHAKE_BYTES_MAX: usize = 4096;

@@ -9,12 +9,10 @@ use std::fmt;
 
 /// Valid ids of ensemble members. A standalone server without a configured id also uses 0.
 pub const IDS: std::ops::RangeInclusive<u16> = 0..=NO_SERVER - 1;
-/// The ids that release 0.1.0 accepts in a membership.
-pub const IDS_OF_FIRST_RELEASE: std::ops::RangeInclusive<u16> = 1..=254;
 /// A value that is not the id of any server.
 pub const NO_SERVER: u16 = u16::MAX;
 
-/// Encodes an id for a field in which 0 has meant "none" since release 0.1.0. Server 0 becomes
+/// Encodes an id for a field in which the stored format uses 0 for "none". Server 0 becomes
 /// [`NO_SERVER`].
 pub fn encode_optional_id(id: Option<u16>) -> u16 {
     id.map_or(0, |id| if id == 0 { NO_SERVER } else { id })

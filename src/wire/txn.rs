@@ -246,7 +246,7 @@ const START_COUNTING: &str = "count sets in cversion";
 
 impl Op<'_> {
     /// Returns the transaction from which a set also raises the parent's `cversion`, as in
-    /// ClickHouse Keeper. It needs `version::KEEPER_CVERSION`.
+    /// ClickHouse Keeper. It needs `data_format::KEEPER_CVERSION`.
     pub fn start_counting_sets() -> Op<'static> {
         Op::Change(Change::CreateSkipped {
             path: START_COUNTING,

@@ -166,7 +166,7 @@ impl FindingList {
         });
         let refused_pair = || {
             servers.iter().find_map(|seen| {
-                let (peer, _) = seen.status.as_ref()?.obstacles().foreign_peers().next()?;
+                let (peer, _) = seen.status.as_ref()?.obstacles.foreign_peers().next()?;
                 Some((seen.name(), format!("server {peer}")))
             })
         };
@@ -206,7 +206,7 @@ impl FindingList {
     pub(super) fn duplicate_ids(&mut self, servers: &[SurveyedServer]) {
         let duplicates = statuses(servers)
             .filter(|status| status.serving)
-            .filter_map(|status| status.obstacles().duplicate_id);
+            .filter_map(|status| status.obstacles.duplicate_id.clone());
         for duplicate in BTreeSet::from_iter(duplicates) {
             let (consequence, remedy) = duplicate.consequence_and_remedy();
             self.add(

@@ -50,7 +50,7 @@ pub(crate) fn findings_over(
         found.separate_ensembles(&leaders);
     }
     for seen in servers {
-        let refusal = statuses(servers).find_map(|status| status.obstacles().refusal_of(seen.id));
+        let refusal = statuses(servers).find_map(|status| status.obstacles.refusal_of(seen.id));
         match (&seen.status, &seen.error, refusal) {
             (Some(status), ..) => found.server(&seen.name(), status),
             (None, Some(why), _) if seen.is_unknown() => {

@@ -99,8 +99,9 @@ impl FindingList {
             );
         } else if let Some(percent) = status.loaded_percent {
             let progress = status
-                .obstacles()
+                .obstacles
                 .startup
+                .as_ref()
                 .map_or(String::new(), |progress| format!("Progress: {progress}. "));
             let advice = format!("{progress}It will serve clients when loading completes.");
             self.add(

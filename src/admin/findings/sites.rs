@@ -23,7 +23,7 @@ pub(crate) fn standby(servers: &[SurveyedServer], listed: &[ListedServer]) -> Op
         .filter_map(|server| status(server.id))
         .any(|status| status.leader.is_some());
     // Voters with another history are running, so a recovery would be the wrong advice.
-    let is_split = statuses(servers).any(|status| status.obstacles().has_foreign_peers());
+    let is_split = statuses(servers).any(|status| status.obstacles.has_foreign_peers());
     if has_leader
         || is_split
         || 2 * voters

@@ -110,7 +110,7 @@ fn rival_rebuilds(statuses: &[&ServerStatus]) -> Option<Finding> {
     serving.find_map(|status| {
         let ours = cluster(status)?;
         let mut rivals: BTreeMap<u128, BTreeSet<u16>> = BTreeMap::new();
-        for (id, theirs) in status.obstacles().foreign_peers() {
+        for (id, theirs) in status.obstacles.foreign_peers() {
             if are_rivals(ours, theirs) && may_serve(&id) {
                 rivals.entry(theirs).or_default().insert(id);
             }
@@ -167,7 +167,7 @@ pub fn is_lone_rival(status: &ServerStatus) -> bool {
 /// Returns the refused peers for which `relation` holds between this server's cluster id and theirs.
 fn rejected_for(status: &ServerStatus, relation: fn(u128, u128) -> bool) -> Vec<u16> {
     status
-        .obstacles()
+        .obstacles
         .foreign_peers()
         .filter(|(_, theirs)| cluster(status).is_some_and(|ours| relation(ours, *theirs)))
         .map(|(id, _)| id)
@@ -242,10 +242,10 @@ mod tests {
             RefusedPeer::new(id, refusal)
         };
         let mut first = serving(1, rebuilt(1), 1);
-        first.status.as_mut().unwrap().obstacles = Some(Obstacles {
+        first.status.as_mut().unwrap().obstacles = Obstacles {
             refused_peers: vec![refused(2), refused(3)],
             ..Obstacles::default()
-        });
+        };
         assert!(only_finding(&[first]).what.ends_with(
             "3 separate ensembles from the same data: that of server 1, that of server 2, and that of server 3."
         ));
@@ -263,10 +263,10 @@ mod tests {
             (5, refusal),
             (6, refusal),
         ];
-        old.status.as_mut().unwrap().obstacles = Some(Obstacles {
+        old.status.as_mut().unwrap().obstacles = Obstacles {
             refused_peers: refusals.map(|(id, why)| RefusedPeer::new(id, why)).into(),
             ..Obstacles::default()
-        });
+        };
         assert!(only_finding(&[old]).what.ends_with("keep servers 5, 6."));
     }
 }

@@ -74,7 +74,7 @@ impl FindingList {
                 .is_some_and(|links| !links.contains(&to.id))
         };
         let refusal = |from: &ServerStatus, to: &ServerStatus| {
-            let reason = from.obstacles().refusal_of(to.id)?;
+            let reason = from.obstacles.refusal_of(to.id)?;
             Some(format!(
                 "Server {} reaches server {}, but {reason}.",
                 from.id, to.id

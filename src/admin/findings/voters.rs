@@ -92,7 +92,7 @@ impl<'a> Voters<'a> {
         is_counted
             && status.serving
             && status.leader == Some(leader.id)
-            && !status.obstacles().awaits_admission
+            && !status.obstacles.awaits_admission
             && !is_stalled(status)
     }
 }

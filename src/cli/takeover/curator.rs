@@ -9,7 +9,7 @@ use super::status::ShadowInspection;
 use falconer_core::tree::path::CONFIG;
 use falconer_runtime::survey::{SurveyOptions, four_letters};
 use falconer_wire::jute::{self, JuteReader};
-use falconer_wire::members::{IDS_OF_FIRST_RELEASE, Member, Members, bracketed};
+use falconer_wire::members::{Member, Members, bracketed};
 use falconer_wire::record::Stat;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -42,9 +42,7 @@ pub(super) fn with_new_servers(response: &[u8], new: &[Member]) -> Option<Vec<u8
     let text = reader.utf8().ok()?;
     let stat = Stat::decode(&mut reader).ok()?;
     let old = tracked_membership(text)?;
-    let unused = IDS_OF_FIRST_RELEASE
-        .rev()
-        .filter(|id| old.get(*id).is_none());
+    let unused = (1..=254).rev().filter(|id| old.get(*id).is_none());
     let added = new
         .iter()
         .filter(|server| server.client_port.is_some())

@@ -336,7 +336,7 @@ pub enum FromSequencer {
     /// The server has lost or regained contact with a quorum. While it is lost, a client that
     /// accepts read-only service gets it at once, even if the server is still open.
     Quorum { is_lost: bool },
-    /// The ensemble uses `version::LARGE_TRANSACTIONS`, so the configured request size applies in
+    /// The ensemble uses `data_format::LARGE_TRANSACTIONS`, so the configured request size applies in
     /// full.
     LargeRequests,
     /// A local session has ended or moved. Its connection closes, unless that is `asker`.

@@ -1,5 +1,4 @@
-//! The link frames of a digest comparison. They are sent only to peers that advertise
-//! `version::LINK_EXTENSIONS`.
+//! The link frames with which servers compare the digests of their trees.
 //!
 //! ```text
 //! query   length u32 | 30 u8 | round u64 | zxid u64 | chain u128

@@ -6,7 +6,7 @@
 
 use super::{DigestMessage, DigestReply};
 use falconer_wire::batch::LogPosition;
-use falconer_wire::version;
+
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +15,8 @@ type QuorumTest<'a> = &'a dyn Fn(&dyn Fn(u16) -> bool) -> bool;
 
 #[derive(Default)]
 pub(crate) struct DigestPoll {
-    /// The connected peers whose release reads queries.
-    readers: BTreeSet<u16>,
+    /// The connected peers.
+    peers: BTreeSet<u16>,
     round: u64,
     /// The zxid of the current round and this server's digest there, unless the round only asks who
     /// holds the log.
@@ -30,15 +30,13 @@ pub(crate) struct DigestPoll {
 }
 
 impl DigestPoll {
-    pub(crate) fn on_peer_up(&mut self, peer: u16, version: u16) {
+    pub(crate) fn on_peer_up(&mut self, peer: u16) {
         self.on_peer_down(peer);
-        if version >= version::LINK_EXTENSIONS {
-            self.readers.insert(peer);
-        }
+        self.peers.insert(peer);
     }
 
     pub(crate) fn on_peer_down(&mut self, peer: u16) {
-        self.readers.remove(&peer);
+        self.peers.remove(&peer);
         self.awaited.remove(&peer);
         self.holders.remove(&peer);
         self.differing.remove(&peer);
@@ -55,13 +53,13 @@ impl DigestPoll {
     ) -> impl Iterator<Item = (u16, DigestMessage)> {
         self.round += 1;
         self.own = digest.map(|digest| (position.zxid, digest));
-        self.awaited.clone_from(&self.readers);
+        self.awaited.clone_from(&self.peers);
         self.holders.clear();
         let query = DigestMessage::Query {
             round: self.round,
             position,
         };
-        self.readers.iter().map(move |peer| (*peer, query))
+        self.peers.iter().map(move |peer| (*peer, query))
     }
 
     /// Records a reply. Returns true if it shows that the peer's digest has begun to differ.
@@ -160,7 +158,7 @@ mod tests {
         };
         let mut poll = DigestPoll::default();
         for peer in 2..=5 {
-            poll.on_peer_up(peer, version::LINK_EXTENSIONS);
+            poll.on_peer_up(peer);
         }
         assert_eq!(poll.ask(AT, Some(5)).count(), 4);
         for (peer, reply) in (2..).zip(replies) {
@@ -199,10 +197,9 @@ mod tests {
     }
 
     #[test]
-    fn old_releases_are_not_polled_and_stale_replies_are_ignored() {
+    fn stale_replies_are_ignored() {
         let mut poll = DigestPoll::default();
-        poll.on_peer_up(2, version::NEWEST);
-        poll.on_peer_up(3, version::LINK_EXTENSIONS);
+        poll.on_peer_up(3);
         for _ in 0..2 {
             assert_eq!(
                 poll.ask(AT, Some(5))

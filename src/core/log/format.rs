@@ -10,8 +10,8 @@ use super::error::{RecoveryError, io};
 use super::segment::{self, SEGMENT_BYTES_MIN, SLOTS_AT_FORMAT, file_name, slot_of};
 use super::snapshot::{self, SnapshotPointer};
 use super::superblock::{self, Superblock};
+use falconer_wire::data_format;
 use falconer_wire::limits::BLOCK_BYTES;
-use falconer_wire::version;
 
 /// Identity and geometry of a new data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -106,7 +106,7 @@ pub(super) fn finish<D: Disk>(
         promised_epoch: epoch,
         promised_to: 0,
         member: format.member,
-        version: version::OLDEST,
+        version: data_format::FIRST,
         after_damage: format.after_damage,
         founds: format.founds,
         // A nonzero floor records that the snapshot is valid without the log that led up to it.

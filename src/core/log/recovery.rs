@@ -24,8 +24,8 @@ use super::superblock::{self, EpochPromise, Superblock};
 use super::verify::{LogGrowth, check_no_hidden_frames, scan_log};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::LogPosition;
+use falconer_wire::data_format;
 use falconer_wire::limits::BLOCK_BYTES;
-use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeSet;
 
@@ -102,7 +102,7 @@ impl RecoveredLog {
             promised_epoch: tail.zxid.epoch(),
             promised_to: 0,
             member: true,
-            version: version::OLDEST,
+            version: data_format::FIRST,
             after_damage: false,
             founds: false,
             log_floor: 0,

@@ -21,8 +21,8 @@ use super::disk::{Disk, Errno};
 use super::snapshot::SnapshotPointer;
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::LogPosition;
+use falconer_wire::data_format;
 use falconer_wire::limits::BLOCK_BYTES;
-use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -184,9 +184,9 @@ impl Superblock {
             return Ok(None);
         }
         let written = u32::from_le_bytes(get(block, 8));
-        let known = u16::try_from(written)
-            .ok()
-            .filter(|known| *known >= version::OLDEST && version::usable_up_to(*known) == *known);
+        let known = u16::try_from(written).ok().filter(|known| {
+            *known >= data_format::FIRST && data_format::usable_up_to(*known) == *known
+        });
         let version = known.ok_or(SuperblockError::Version(written))?;
         let snapshot = (u32::from_le_bytes(get(block, 116)) != 0).then(|| SnapshotPointer {
             position: LogPosition {
@@ -469,17 +469,19 @@ mod tests {
     fn a_newer_format_is_rejected() {
         let disk = SimDisk::new(1);
         Superblock {
-            version: version::NEWEST + 1,
+            version: data_format::DEFAULT + 1,
             ..first()
         }
         .write(&disk, 1)
         .unwrap();
         assert_eq!(
             Superblock::read(&disk),
-            Err(SuperblockError::Version(u32::from(version::NEWEST) + 1))
+            Err(SuperblockError::Version(
+                u32::from(data_format::DEFAULT) + 1
+            ))
         );
         Superblock {
-            version: version::OLDEST,
+            version: data_format::FIRST,
             ..first()
         }
         .write(&disk, 1)

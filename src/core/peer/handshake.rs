@@ -22,6 +22,7 @@ use super::mac::{FrameMac, SessionKeys};
 use super::refusal::HandshakeRefusal;
 use super::secret::PeerSecretKey;
 use falconer_auth::tls::BadCertificate;
+use falconer_wire::link_version;
 use falconer_wire::members::NO_SERVER;
 
 const HELLO: &[u8; 4] = b"FLNK";
@@ -49,9 +50,9 @@ pub struct PeerHello {
     pub has_history: bool,
     /// Random, and different after every restart.
     pub incarnation: u128,
-    /// The protocol version ([`falconer_wire::version`]) that it believes its ensemble uses, and
-    /// the newest version that it can read.
+    /// The [data format](falconer_wire::data_format) that it believes its ensemble uses.
     pub uses: u16,
+    /// Its [`link_version`], which also says which data formats it reads.
     pub reads: u16,
 }
 
@@ -75,7 +76,6 @@ const TLS_RECORDS: [[u8; 2]; 2] = [[0x16, 3], [0x15, 3]];
 enum HandshakeRole {
     Dials {
         peer: u16,
-        is_probe: bool,
     },
     Listens {
         known: Vec<u16>,
@@ -142,16 +142,7 @@ impl PeerHandshake {
         nonce: [u8; 32],
         out: &mut Vec<u8>,
     ) -> PeerHandshake {
-        PeerHandshake::new(
-            HandshakeRole::Dials {
-                peer,
-                is_probe: false,
-            },
-            me,
-            secret,
-            nonce,
-        )
-        .greet(peer, 0, out)
+        PeerHandshake::new(HandshakeRole::Dials { peer }, me, secret, nonce).greet(peer, 0, out)
     }
 
     /// Like [`PeerHandshake::dial`], but only asks `peer` whether another process holds this
@@ -163,16 +154,8 @@ impl PeerHandshake {
         nonce: [u8; 32],
         out: &mut Vec<u8>,
     ) -> PeerHandshake {
-        PeerHandshake::new(
-            HandshakeRole::Dials {
-                peer,
-                is_probe: true,
-            },
-            me,
-            secret,
-            nonce,
-        )
-        .greet(peer, PROBES, out)
+        PeerHandshake::new(HandshakeRole::Dials { peer }, me, secret, nonce)
+            .greet(peer, PROBES, out)
     }
 
     fn new(
@@ -370,6 +353,9 @@ impl PeerHandshake {
         let uses = u16_at(bytes, 6);
         let flags = u16_at(bytes, 8);
         let to = u16_at(bytes, 12);
+        if reads < link_version::OLDEST {
+            return Err(HandshakeRefusal::NoLeases);
+        }
         if reads < self.me.uses {
             return Err(HandshakeRefusal::TooOld {
                 reads,
@@ -424,10 +410,6 @@ impl PeerHandshake {
                 self.verdict.map_or(0, |verdict| verdict as u16) << VERDICT_SHIFT,
                 out,
             ),
-            // Release 0.2.0 and older know no probes, and would replace the holder's link.
-            HandshakeRole::Dials { is_probe: true, .. } if self.verdict.is_none() => {
-                return Err(HandshakeRefusal::Stranger);
-            }
             HandshakeRole::Dials { .. } => self.prove(out),
         }
         Ok(())

@@ -10,13 +10,12 @@
 //! fragment   length u32 | kind u8 | last u8 | the next bytes of a message, without its length
 //! bundle     length u32 | kind u8 | whole messages, each with its length
 //! ```
-//! Peers without `version::LINK_EXTENSIONS` get whole messages, in order.
 
 use super::{PeerFrame, PeerFrameError};
 use crate::zab::frame_kind::{FrameKind, Priority};
 use crate::zab::message::EncodedPeerMessage;
 use falconer_wire::limits::PEER_FRAME_BYTES_MAX;
-use falconer_wire::{mutant, version};
+use falconer_wire::mutant;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -35,7 +34,6 @@ const SLOW_SEND_MS: u64 = 20;
 
 /// The messages that wait for one link.
 pub struct SendQueue {
-    is_prioritized: bool,
     messages: VecDeque<(Priority, EncodedPeerMessage)>,
     /// The index in `messages` from which all are bulk data.
     bulk_from: usize,
@@ -49,28 +47,21 @@ pub struct SendQueue {
     was_full: bool,
 }
 
-impl SendQueue {
-    /// Creates the queue for a peer that supports protocol versions up to `version`.
-    pub fn new(version: u16) -> SendQueue {
-        let is_prioritized = version >= version::LINK_EXTENSIONS && !mutant!(HeartbeatsWaitForData);
-        let send_bytes = if is_prioritized {
-            SEND_BYTES_MIN
-        } else {
-            SEND_BYTES_MAX
-        };
-        let messages = VecDeque::new();
+impl Default for SendQueue {
+    fn default() -> SendQueue {
         SendQueue {
-            is_prioritized,
-            messages,
+            messages: VecDeque::new(),
             bulk_from: 0,
             fragmented: None,
             bytes: 0,
-            send_bytes,
+            send_bytes: SEND_BYTES_MIN,
             sent_ms: None,
             was_full: false,
         }
     }
+}
 
+impl SendQueue {
     pub fn is_empty(&self) -> bool {
         self.bytes == 0
     }
@@ -90,10 +81,10 @@ impl SendQueue {
     }
 
     fn insert(&mut self, priority: Priority, message: EncodedPeerMessage) {
-        let priority = if self.is_prioritized {
-            priority
-        } else {
+        let priority = if mutant!(HeartbeatsWaitForData) {
             Priority::Ordered
+        } else {
+            priority
         };
         self.bytes += message.bytes();
         let index = if priority == Priority::Urgent {
@@ -113,7 +104,6 @@ impl SendQueue {
             .sent_ms
             .take_if(|sent_ms| now_ms >= *sent_ms + SLOW_SEND_MS)
             .is_some()
-            && self.is_prioritized
         {
             self.send_bytes = (self.send_bytes / 4).max(SEND_BYTES_MIN);
         }
@@ -314,7 +304,7 @@ mod tests {
 
     #[test]
     fn a_heartbeat_overtakes_a_partly_sent_message_but_no_ordered_one() {
-        let mut queue = SendQueue::new(version::LINK_EXTENSIONS);
+        let mut queue = SendQueue::default();
         let mut receiver = Reassembly::default();
         let large = bulk(300_000);
         let small = bulk(10);
@@ -332,20 +322,8 @@ mod tests {
     }
 
     #[test]
-    fn an_older_release_gets_whole_messages_in_order() {
-        let mut queue = SendQueue::new(version::NEWEST);
-        for message in [bulk(300_000), heartbeat(1)] {
-            queue.push(message);
-        }
-        assert!(
-            fields(&queue.take(100, 0).iter().collect::<Vec<_>>())
-                == fields(&[&bulk(300_000), &heartbeat(1)])
-        );
-    }
-
-    #[test]
     fn a_fast_link_soon_sends_large_messages_whole() {
-        let mut queue = SendQueue::new(version::LINK_EXTENSIONS);
+        let mut queue = SendQueue::default();
         for _ in 0..6 {
             queue.push(bulk(1 << 20));
         }
@@ -362,24 +340,21 @@ mod tests {
     }
 
     #[test]
-    fn small_messages_share_frames_except_for_an_older_release() {
+    fn small_messages_share_frames() {
         let messages: Vec<_> = (0..1000)
             .map(|index| bulk(if index == 500 { 5000 } else { index % 50 }))
             .collect();
-        let filled = |version| {
-            let mut queue = SendQueue::new(version);
+        let filled = || {
+            let mut queue = SendQueue::default();
             for message in &messages {
                 queue.push(message.clone());
             }
             queue
         };
-        assert_eq!(filled(version::LINK_EXTENSIONS).take(2000, 0).len(), 3);
-        assert_eq!(filled(version::NEWEST).take(2000, 0).len(), 1000);
+        assert_eq!(filled().take(2000, 0).len(), 3);
         assert!(
-            drain(
-                &mut filled(version::LINK_EXTENSIONS),
-                &mut Reassembly::default()
-            ) == fields(&messages.iter().collect::<Vec<_>>())
+            drain(&mut filled(), &mut Reassembly::default())
+                == fields(&messages.iter().collect::<Vec<_>>())
         );
     }
 

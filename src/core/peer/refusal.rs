@@ -11,6 +11,11 @@ pub enum HandshakeRefusal {
     )]
     Stranger,
     #[error(
+        "it runs release 0.5.0 or older, which cannot share an ensemble with this one; stop all \
+         servers and upgrade them together, or upgrade them one at a time to 0.7.0 first"
+    )]
+    NoLeases,
+    #[error(
         "its release is too old: it reads version {reads}, but this ensemble uses version {uses}; \
          install the same release as on the other servers"
     )]
@@ -103,7 +108,9 @@ impl HandshakeRefusal {
             | HandshakeRefusal::Encrypted
             | HandshakeRefusal::ByPeer(_)
             | HandshakeRefusal::NotDialled { .. } => return None,
-            HandshakeRefusal::TooOld { .. } | HandshakeRefusal::TooNew { .. } => 1,
+            HandshakeRefusal::NoLeases
+            | HandshakeRefusal::TooOld { .. }
+            | HandshakeRefusal::TooNew { .. } => 1,
             HandshakeRefusal::Unknown(_) => 2,
             HandshakeRefusal::NotMe(_) => 3,
             HandshakeRefusal::Mine(_) => 4,

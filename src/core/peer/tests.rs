@@ -4,6 +4,7 @@
 use super::*;
 use falconer_auth::tls::BadCertificate;
 use falconer_wire::limits::{PEER_FRAME_BYTES_MAX, PEER_READ_AHEAD_BYTES};
+use falconer_wire::link_version;
 use falconer_wire::raw_batch::RawBatch;
 use proptest::prelude::*;
 
@@ -16,7 +17,7 @@ fn us(server: u16) -> PeerHello {
         has_history: true,
         incarnation: 100 + u128::from(server),
         uses: 1,
-        reads: 2,
+        reads: link_version::CURRENT,
     }
 }
 
@@ -128,36 +129,54 @@ fn two_servers_complete_the_handshake() {
     );
 }
 
-/// Adjacent releases connect until the ensemble switches to a version that only the newer one
-/// reads.
 #[test]
-fn an_older_release_is_accepted_until_the_ensemble_upgrades() {
-    let older = |server| PeerHello {
-        reads: 1,
+fn a_peer_without_leases_is_refused_in_both_directions() {
+    let old = |server| PeerHello {
+        reads: link_version::OLDEST - 1,
         ..us(server)
     };
-    let gone_over = |server| PeerHello {
-        uses: 2,
-        ..us(server)
-    };
+    let told = Some(Err(HandshakeRefusal::ByPeer(RemoteRefusal::Version)));
+    let refused = Some(Err(HandshakeRefusal::NoLeases));
     assert_eq!(
-        run_handshake(older(2), 1, secret(), us(1), secret()),
-        [Some(Ok(us(1))), Some(Ok(older(2)))]
+        run_handshake(old(2), 1, secret(), us(1), secret()),
+        [told, refused]
     );
     assert_eq!(
-        run_handshake(gone_over(2), 1, secret(), us(1), secret()),
-        [Some(Ok(us(1))), Some(Ok(gone_over(2)))],
-        "the peer does not know the new version yet"
+        run_handshake(us(2), 1, secret(), old(1), secret()),
+        [refused, told]
+    );
+}
+
+#[test]
+fn a_newer_release_is_accepted_until_its_ensemble_upgrades() {
+    let reads = link_version::CURRENT;
+    let uses = reads + 1;
+    let newer = |server| PeerHello {
+        reads: reads + 1,
+        ..us(server)
+    };
+    let upgraded = |server| PeerHello {
+        uses,
+        ..newer(server)
+    };
+    assert_eq!(
+        run_handshake(us(2), 1, secret(), newer(1), secret()),
+        [Some(Ok(newer(1))), Some(Ok(us(2)))]
+    );
+    assert_eq!(
+        run_handshake(upgraded(2), 1, secret(), newer(1), secret()),
+        [Some(Ok(newer(1))), Some(Ok(upgraded(2)))],
+        "the peer does not know the new format yet"
     );
     let told = Some(Err(HandshakeRefusal::ByPeer(RemoteRefusal::Version)));
-    let too_old = Some(Err(HandshakeRefusal::TooOld { reads: 1, uses: 2 }));
+    let too_old = Some(Err(HandshakeRefusal::TooOld { reads, uses }));
     assert_eq!(
-        run_handshake(older(2), 1, secret(), gone_over(1), secret()),
+        run_handshake(us(2), 1, secret(), upgraded(1), secret()),
         [told, too_old]
     );
-    let too_new = Some(Err(HandshakeRefusal::TooNew { uses: 2, reads: 1 }));
+    let too_new = Some(Err(HandshakeRefusal::TooNew { uses, reads }));
     assert_eq!(
-        run_handshake(gone_over(2), 1, secret(), older(1), secret()),
+        run_handshake(upgraded(2), 1, secret(), us(1), secret()),
         [told, too_new]
     );
 }
@@ -275,7 +294,10 @@ fn the_dialler_also_rejects() {
     assert_eq!(
         later,
         [
-            Some(Err(HandshakeRefusal::TooNew { uses: 8, reads: 2 })),
+            Some(Err(HandshakeRefusal::TooNew {
+                uses: 8,
+                reads: link_version::CURRENT
+            })),
             Some(Err(HandshakeRefusal::ByPeer(RemoteRefusal::Version)))
         ]
     );

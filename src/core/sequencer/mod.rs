@@ -507,7 +507,6 @@ impl Sequencer {
             wall_ms,
         };
 
-        leader.wait_for_earlier_releases(&self.cx, now_ms);
         leader.expire(&mut self.cx, now);
         self.cx.admit_servers(wall_ms);
         if leader.propose_configured_members(&mut self.cx, wall_ms) {

@@ -86,7 +86,7 @@ impl TreeView {
         data + data / DATA_PADDING_DIVISOR + (total - data) * METADATA_EXPANSION
     }
 
-    /// Whether the tree that `session` has staged needs `version::KEEPER_CVERSION`.
+    /// Whether the tree that `session` has staged needs `data_format::KEEPER_CVERSION`.
     pub(crate) fn replacement_has_child_sets(&self, session: i64) -> bool {
         has_child_sets(self.staged_parts(session).flatten().copied())
     }

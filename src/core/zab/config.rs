@@ -8,8 +8,8 @@ use crate::log::repair::CorruptRange;
 use crate::log::snapshot::SnapshotPointer;
 use crate::log::{AckWatermark, EpochPromise};
 use falconer_wire::batch::{Batch, LogPosition};
+use falconer_wire::data_format;
 use falconer_wire::limits::{DISK_LAG_BYTES_MAX, PEER_WINDOW_BYTES};
-use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 use std::sync::Arc;
 
@@ -62,7 +62,7 @@ impl ZabConfig {
     pub fn new(server: u16, ensemble: Ensemble) -> ZabConfig {
         ZabConfig {
             server,
-            version: version::NEWEST,
+            version: data_format::DEFAULT,
             ensemble,
             ensemble_since: Zxid::ZERO,
             election_timeout_ms: 300,
@@ -114,7 +114,7 @@ impl ZabStartState {
             to: 0,
             cluster,
             member: true,
-            version: version::OLDEST,
+            version: data_format::FIRST,
         };
         let positions = Positions::new([LogPosition::default()]);
         let pending = Vec::new();

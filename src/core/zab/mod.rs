@@ -655,9 +655,11 @@ impl Zab {
     pub(crate) fn request_leadership(&mut self) -> bool {
         let cx = &mut self.cx;
         let may_lead = cx.is_voter() && cx.priorities.of(cx.me()) > 0;
-        let is_on_its_way = self.role.settled_leader(cx).is_some_and(|leader| {
-            leader == cx.me() || (may_lead && cx.send_priority(leader, true))
-        });
+        let leader = self.role.settled_leader(cx);
+        let is_on_its_way = leader.is_some_and(|leader| leader == cx.me() || may_lead);
+        if let Some(leader) = leader.filter(|leader| may_lead && *leader != cx.me()) {
+            cx.send_priority(leader, true);
+        }
         if is_on_its_way {
             self.keep_leadership();
         }

@@ -39,11 +39,6 @@ impl Zab {
         self.cx.do_all_read(version)
     }
 
-    /// Whether `peer` is connected and can read `version`.
-    pub(crate) fn does_peer_read(&self, peer: u16, version: u16) -> bool {
-        self.cx.outbox.version_of(peer) >= version
-    }
-
     pub fn role_status(&self) -> RoleStatus {
         self.role.status()
     }
@@ -263,11 +258,6 @@ impl Zab {
         self.cx.voters.logged.as_ref()
     }
 
-    /// Whether every server that would receive `members` can parse its ids.
-    pub(crate) fn are_ids_readable(&self, members: &Members, current: &Members) -> bool {
-        self.cx.are_ids_readable(members, current)
-    }
-
     // ---- a leader
 
     /// Whether a quorum of `ensemble` is admitted and caught up. Otherwise proposing it would stall
@@ -340,14 +330,6 @@ impl Zab {
     /// `None` if `round` is too old.
     pub fn round_sent_ms(&self, round: u64) -> Option<u64> {
         self.role.leader()?.round_sent_ms(round)
-    }
-
-    /// Returns the ids of this leader's learners.
-    pub(crate) fn learner_ids(&self) -> impl Iterator<Item = u16> + '_ {
-        self.role
-            .leader()
-            .into_iter()
-            .flat_map(|leader| leader.learners.ids())
     }
 
     /// Whether `peer` is our learner. Its sessions may be alive although their touches have not

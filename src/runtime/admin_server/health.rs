@@ -148,7 +148,6 @@ fn ensemble_report(listed: Vec<ListedServer>, responses: &PeerStatuses) -> Ensem
         let status = match responses.get(&member.id) {
             Some(PeerResponse::Value(status)) => Ok(status.clone()),
             Some(PeerResponse::Failed(error)) => Err(error.clone()),
-            Some(PeerResponse::Unsupported) => Err("its release takes no queries".into()),
             // An observer behind a relay needs no link to the leader.
             None if member.is_observer && is_replicated_to(member.id) => return None,
             None => Err("not connected to the leader".into()),

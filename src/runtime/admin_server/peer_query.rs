@@ -31,7 +31,6 @@ impl PeerQuery {
                 PeerResponse::Value,
             ),
             PeerResponse::Failed(error) => PeerResponse::Failed(error),
-            PeerResponse::Unsupported => PeerResponse::Unsupported,
         };
         std::iter::from_fn(|| self.0.recv_timeout(left()).ok())
             .map(|(peer, response)| (peer, parse(response)))

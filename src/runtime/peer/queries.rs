@@ -4,10 +4,9 @@
 //! ```text
 //! length u32 | kind u8 | id u64 | the command and its argument, or the response
 //! ```
-//! Queries never reach the replication state machine. They are sent only to peers that advertise
-//! `version::LINK_EXTENSIONS`.
+//! Queries never reach the replication state machine.
 //!
-//! Two requests get no response, and older releases drop them. `dupl` tells the receiver the address
+//! Two requests get no response. `dupl` tells the receiver the address
 //! of a second process with its id. `secr` carries the fingerprints of the sender's peer secrets.
 
 use super::fingerprints::SecretFingerprints;
@@ -38,8 +37,6 @@ const TIMED_OUT: &str = "timed out";
 pub(crate) enum PeerResponse<T> {
     Value(T),
     Failed(String),
-    /// The peer's release takes no queries on its link.
-    Unsupported,
 }
 
 impl<T> PeerResponse<T> {
@@ -78,7 +75,6 @@ pub(crate) struct IncomingQuery {
 /// The unanswered queries of one link.
 pub(crate) struct LinkQueries {
     peer: u16,
-    is_supported: bool,
     sent: VecDeque<(u64, ResponseSender)>,
     received: usize,
     /// The fingerprints that were last sent, and last received.
@@ -87,10 +83,9 @@ pub(crate) struct LinkQueries {
 }
 
 impl LinkQueries {
-    pub(crate) fn new(peer: u16, version: u16) -> LinkQueries {
+    pub(crate) fn new(peer: u16) -> LinkQueries {
         LinkQueries {
             peer,
-            is_supported: version >= falconer_wire::version::LINK_EXTENSIONS,
             sent: VecDeque::new(),
             received: 0,
             own_secrets: None,
@@ -111,14 +106,8 @@ impl LinkQueries {
         command: &[u8],
         to: &ResponseSender,
     ) -> Option<EncodedPeerMessage> {
-        let until_answered = if self.is_supported {
-            PeerResponse::Failed(TIMED_OUT.into())
-        } else {
-            PeerResponse::Unsupported
-        };
-        to.send((self.peer, until_answered))
-            .ok()
-            .filter(|()| self.is_supported)?;
+        let until_answered = PeerResponse::Failed(TIMED_OUT.into());
+        to.send((self.peer, until_answered)).ok()?;
         if self.sent.len() == IN_FLIGHT_MAX {
             self.sent.pop_front();
         }
@@ -127,20 +116,18 @@ impl LinkQueries {
     }
 
     /// Returns the notice that a second process with the peer's id is at `address`.
-    pub(crate) fn duplicate_notice(&self, address: IpAddr) -> Option<EncodedPeerMessage> {
+    pub(crate) fn duplicate_notice(address: IpAddr) -> EncodedPeerMessage {
         let address = match address {
             IpAddr::V4(address) => address.to_ipv6_mapped(),
             IpAddr::V6(address) => address,
         };
-        self.is_supported
-            .then(|| encode(REQUEST, 0, &[&DUPLICATE[..], &address.octets()].concat()))
+        encode(REQUEST, 0, &[&DUPLICATE[..], &address.octets()].concat())
     }
 
     /// Returns the notice of this server's secrets, unless the peer already has it.
     pub(crate) fn secrets_notice(&mut self, own: SecretFingerprints) -> Option<EncodedPeerMessage> {
         let has_changed = self.own_secrets.replace(own) != Some(own);
-        (has_changed && self.is_supported)
-            .then(|| encode(REQUEST, 0, &[SECRETS, own.as_bytes()].concat()))
+        has_changed.then(|| encode(REQUEST, 0, &[SECRETS, own.as_bytes()].concat()))
     }
 
     pub(crate) fn has_other_secret(&self) -> bool {
@@ -221,15 +208,13 @@ fn encode(kind: u8, id: u64, body: &[u8]) -> EncodedPeerMessage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use falconer_wire::version::{LINK_EXTENSIONS, NEWEST};
 
     #[test]
     fn a_query_times_out_until_its_response_arrives() {
-        let mut at_one = LinkQueries::new(2, LINK_EXTENSIONS);
-        let mut at_two = LinkQueries::new(1, LINK_EXTENSIONS);
+        let mut at_one = LinkQueries::new(2);
+        let mut at_two = LinkQueries::new(1);
         let (to, responses) = mpsc::channel();
         let request = at_one.ask(7, b"stts", &to).unwrap();
-        assert!(LinkQueries::new(3, NEWEST).ask(8, b"stts", &to).is_none());
         let query = at_two.on_frame(&request.head[4..]).unwrap();
         assert_eq!((query.peer, &query.word), (1, b"stts"));
         assert!(
@@ -239,7 +224,6 @@ mod tests {
         );
         let expected = [
             (2, PeerResponse::Failed("timed out".into())),
-            (3, PeerResponse::Unsupported),
             (2, PeerResponse::Value("{}".into())),
         ];
         assert_eq!(responses.try_iter().collect::<Vec<_>>(), expected);
@@ -247,8 +231,8 @@ mod tests {
 
     #[test]
     fn secrets_differ_only_once_a_rotation_has_dropped_the_common_one() {
-        let mut rotating = LinkQueries::new(2, LINK_EXTENSIONS);
-        let mut missed = LinkQueries::new(1, LINK_EXTENSIONS);
+        let mut rotating = LinkQueries::new(2);
+        let mut missed = LinkQueries::new(1);
         missed.secrets_notice(SecretFingerprints::of(b"old", None));
         for (old, differs) in [(Some(&b"old"[..]), false), (None, true)] {
             let secrets = SecretFingerprints::of(b"new", old);
@@ -260,7 +244,7 @@ mod tests {
 
     #[test]
     fn malformed_and_excess_requests_are_dropped() {
-        let mut link = LinkQueries::new(2, LINK_EXTENSIONS);
+        let mut link = LinkQueries::new(2);
         for bad in [&b""[..], b"nope", b"sttsx", b"wnod\0"] {
             assert!(
                 link.on_frame(&encode(REQUEST, 1, bad).head[4..]).is_none(),

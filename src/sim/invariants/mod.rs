@@ -9,8 +9,8 @@ use falconer_core::zab::message::{EpochKind, PeerMessage};
 use falconer_core::zab::quorum::Ensemble;
 use falconer_core::zab::voters::members_in;
 use falconer_wire::batch::{Batch, LogPosition};
+use falconer_wire::data_format;
 use falconer_wire::txn::ArchivedOp;
-use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -216,9 +216,11 @@ impl InvariantChecker {
     /// Asserts that a server that supports `version` can read a batch that it logs (V1).
     pub fn reads(&self, server: u16, version: u16, batch: &Batch) {
         let needs = |op: &ArchivedOp<'_>| match op {
-            ArchivedOp::Change(change) if change.starts_counting_sets() => version::KEEPER_CVERSION,
-            ArchivedOp::Identify { .. } | ArchivedOp::Replace => version::IDENTITIES_AND_TREES,
-            _ => version::OLDEST,
+            ArchivedOp::Change(change) if change.starts_counting_sets() => {
+                data_format::KEEPER_CVERSION
+            }
+            ArchivedOp::Identify { .. } | ArchivedOp::Replace => data_format::IDENTITIES_AND_TREES,
+            _ => data_format::FIRST,
         };
         let reads = batch.txns().all(|txn| needs(&txn.op) <= version);
         assert!(

@@ -17,12 +17,12 @@ use falconer_core::testing::random::SimRng;
 use falconer_core::tree::TreeState;
 use falconer_core::zab::ZabConfig;
 use falconer_core::zab::priority::DEFAULT_PRIORITY;
+use falconer_wire::data_format;
 use falconer_wire::limits::{
     COMMIT_WINDOW_US_DEFAULT, DISK_LAG_BYTES_MAX, FRAME_BYTES_MAX, LARGE_STEP_NODES,
     PEER_WINDOW_BYTES, READ_WORK_MAX, TURN_WORK_MAX,
 };
 use falconer_wire::members::{Member, Members};
-use falconer_wire::version;
 use std::sync::Arc;
 
 /// Interval of shard reports to the pipeline and of session checks.
@@ -155,7 +155,7 @@ pub(super) fn server_options(settings: &ProcessSettings) -> ServerOptions {
     }
 
     let mut keeper = KeeperProfile::default();
-    if settings.version >= version::KEEPER_CVERSION {
+    if settings.version >= data_format::KEEPER_CVERSION {
         keeper.rules = WriteRules::keeper(FRAME_BYTES_MAX);
     }
     ServerOptions {

@@ -57,8 +57,7 @@ impl World {
 
     fn check_expiry(&mut self, session: i64) {
         let belief = self.beliefs.0.remove(&session).unwrap_or_default();
-        let has_earlier_release = self.plan.upgrades || !self.plan.leases;
-        if belief.is_shared || has_earlier_release {
+        if belief.is_shared {
             return;
         }
 
@@ -97,11 +96,10 @@ impl World {
 
     /// Asserts that a faulty server does not keep the sessions of its former clients alive (G4).
     pub(super) fn check_expiry_during_outage(&self) {
-        // An upgrade stops a second server, and an earlier release may report `syncLimit` late.
-        let has_earlier_release = self.plan.upgrades || !self.plan.leases;
+        // An upgrade stops a second server.
         // Only a leader expires sessions.
         let may_lack_leader = self.plan.leaderless_ms.is_some();
-        if self.plan.story == Some(Story::LongOutage) && !has_earlier_release && !may_lack_leader {
+        if self.plan.story == Some(Story::LongOutage) && !self.plan.upgrades && !may_lack_leader {
             // The server may have failed just before a session was due.
             let bound_ms = SHORT_TIMEOUT_MS_MAX + LEASE_MS_MIN + ENDING_MS;
             self.checker.none_overdue(self.now_ms(), bound_ms);

@@ -28,8 +28,8 @@ use falconer_core::tree::TreeView;
 use falconer_core::zab::RoleStatus;
 use falconer_core::zab::message::{PeerMessage, frame_len};
 use falconer_core::zab::quorum::Ensemble;
+use falconer_wire::data_format;
 use falconer_wire::limits::BATCH_BYTES_POOLED;
-use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -304,7 +304,7 @@ impl World {
             let disk = SimDisk::new(world.plan.seed ^ u64::from(server) << 40);
             let machine = SimMachine::new(disk, world.plan.drift_ppm, &mut world.rng);
             let reads = if world.plan.upgrades {
-                version::OLDEST
+                data_format::FIRST
             } else {
                 world.plan.newest_version()
             };
@@ -675,7 +675,7 @@ impl World {
     /// wrong.
     fn agree_on_child_sets(&mut self, state: &TreeView) {
         let zxid = state.applied();
-        if self.version_led < version::KEEPER_CVERSION || !zxid.counter().is_multiple_of(8) {
+        if self.version_led < data_format::KEEPER_CVERSION || !zxid.counter().is_multiple_of(8) {
             return;
         }
         // A tree with a flipped bit in a name cannot be walked.

@@ -1,6 +1,7 @@
 //! The links between simulated servers: connecting, delivering and breaking.
 
 use super::*;
+use falconer_wire::link_version;
 
 impl World {
     pub(super) fn arrive(&mut self, from: u16, to: u16, generation: u64) {
@@ -74,23 +75,11 @@ impl World {
             .map_or(machine.reads, |process| process.reads)
     }
 
-    /// Returns the version that `server` advertises in its handshake. Without leases, some plans
-    /// also send snapshots as release 0.3.0 does.
+    /// Returns the version that `server` reports to the negotiation of the data format.
     pub(super) fn link_version(&self, server: u16) -> u16 {
-        if self.plan.leases && self.reads(server) >= version::NEWEST {
-            return version::LEASES;
-        }
-
-        // That release announces no priorities.
-        let extended = if self.plan.seed.is_multiple_of(4) && !self.plan.priorities {
-            version::LINK_EXTENSIONS
-        } else {
-            version::SNAPSHOT_WINDOW
-        };
-        if self.reads(server) == version::NEWEST {
-            extended
-        } else {
-            self.reads(server)
+        match self.reads(server) {
+            data_format::FIRST => data_format::FIRST,
+            _ => link_version::CURRENT,
         }
     }
 
@@ -100,7 +89,7 @@ impl World {
         self.machines[&server]
             .process
             .as_ref()
-            .map_or(version::OLDEST, |process| {
+            .map_or(data_format::FIRST, |process| {
                 process.pipeline.journal().superblock().version
             })
     }

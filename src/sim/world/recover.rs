@@ -8,6 +8,7 @@ use falconer_core::log::loss::describe_loss;
 use falconer_core::peer::{PeerHandshake, PeerHello, PeerSecretKey};
 use falconer_core::pipeline::new_data_dir::LocalOptions;
 use falconer_core::pipeline::survivor::Survivor;
+use falconer_wire::link_version;
 use std::rc::Rc;
 
 /// A server that runs on the data of the abandoned ensemble.
@@ -138,7 +139,7 @@ impl World {
                 has_history,
                 incarnation: server.into(),
                 uses: self.uses(server),
-                reads: self.reads(server),
+                reads: link_version::CURRENT,
             }
         };
         let mut in_flight = Vec::new();

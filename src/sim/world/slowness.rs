@@ -86,10 +86,7 @@ impl World {
         generation: u64,
         message: EncodedPeerMessage,
     ) {
-        if self
-            .net
-            .enqueue(from, to, self.link_version(to), message, self.now_us)
-        {
+        if self.net.enqueue(from, to, message, self.now_us) {
             self.transmit(from, to, generation);
         }
     }

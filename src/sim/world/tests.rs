@@ -203,7 +203,6 @@ fn a_new_leader_that_hangs_has_a_fresh_lease() {
 
     for seed in 0..10 {
         let report = run_plan(RunPlan {
-            leases: true,
             // These clients request no leadership transfer.
             focus: WorkloadFocus::Recipes,
             duration_ms: 6500,
@@ -228,7 +227,6 @@ fn a_short_pause_does_not_fail_a_leadership_transfer() {
         let world = World::new(RunPlan {
             // These clients request no leadership transfer.
             focus: WorkloadFocus::Recipes,
-            leases: true,
             ..RunPlan::plain(seed)
         });
         let mut has_asked = false;

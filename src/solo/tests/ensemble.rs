@@ -17,9 +17,9 @@ use falconer_core::zab::{RoleStatus, ZabConfig, ZabEffect, ZabStartState};
 use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::extension::opcode::LEAD;
 use falconer_wire::limits::LARGE_STEP_NODES;
+use falconer_wire::link_version;
 use falconer_wire::record::AuthId;
 use falconer_wire::request::AclList;
-use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -99,7 +99,7 @@ impl TestEnsemble {
         };
         for (id, member) in &mut ensemble.members {
             for peer in (1..=3).filter(|peer| peer != id) {
-                member.sequencer.peer_up(peer, version::NEWEST, 0);
+                member.sequencer.peer_up(peer, link_version::CURRENT, 0);
             }
         }
         ensemble.wait_for_leader(3);

@@ -70,7 +70,7 @@ def test_settings_take_effect(interface, tmp_path):
         effective = release.effective_settings(tmp_path, file_name, text)
         if effective is None or effective.get(name) != value:
             broken[key] = "rejected" if effective is None else f"{name} is {effective.get(name)!r}, not {value!r}"
-    assert broken == {key: "rejected" for key in interface["settings"] if key.rpartition(":")[2].strip() in REMOVED_SETTINGS}
+    assert broken == dict.fromkeys(REMOVED_SETTINGS, "rejected")
 
 
 @pytest.mark.parametrize("name", release.OBSERVERS)

@@ -14,8 +14,8 @@ use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, BatchBuilder, LogPosition};
 use falconer_wire::code::Code;
 use falconer_wire::txn::{Op, Origin, Txn};
-use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
+use falconer_wire::{data_format, link_version};
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Input {
@@ -98,7 +98,7 @@ impl Disk {
             to: 0,
             cluster: id,
             member: false,
-            version: version::OLDEST,
+            version: data_format::FIRST,
         };
         Disk {
             id,
@@ -259,7 +259,7 @@ impl Server {
                 }
             }
             Input::LinkDown(peer) => zab.peer_down(peer, NOW_MS),
-            Input::LinkUp(peer) => zab.peer_up(peer, version::NEWEST, NOW_MS),
+            Input::LinkUp(peer) => zab.peer_up(peer, link_version::CURRENT, NOW_MS),
             Input::LogWritten => {
                 self.durable =
                     shared.logs.prefixes(self.appended)[shared.logs.prefixes(self.durable).len()];

@@ -386,7 +386,7 @@ impl Pipeline {
             self.maintained_ms = None;
             match event {
                 PeerEvent::Up { peer, version } => {
-                    self.integrity.poll.on_peer_up(peer, version);
+                    self.integrity.poll.on_peer_up(peer);
                     self.sequencer.peer_up(peer, version, now.ms);
                 }
                 PeerEvent::Down { peer, .. } => {

@@ -139,16 +139,7 @@ impl Leader {
         let next = cx
             .lists
             .next_membership(|server| cx.zab.has_caught_up(server));
-        let is_readable = |next: &&Members| {
-            cx.lists
-                .membership()
-                .is_none_or(|current| cx.zab.are_ids_readable(next, current))
-        };
-        let Some(members) = next
-            .filter(is_readable)
-            .filter(|_| self.proposes(cx))
-            .cloned()
-        else {
+        let Some(members) = next.filter(|_| self.proposes(cx)).cloned() else {
             return false;
         };
         falconer_wire::mark!("edited server list proposed");
@@ -201,14 +192,6 @@ impl Leader {
             );
             Code::BAD_ARGUMENTS
         })?;
-        if !cx.zab.are_ids_readable(&members, &current) {
-            cx.prepare.warn(
-                context,
-                "reconfig rejected: for an id outside 1 to 254, all servers must be up and newer \
-                 than release 0.1.0",
-            );
-            return Err(Code::BAD_ARGUMENTS);
-        }
         if !cx.zab.could_commit(&Ensemble::from(&members)) {
             let what = "reconfig rejected: too few of the new voters are connected and caught up \
                         to form a quorum";
@@ -424,9 +407,7 @@ impl SequencerContext {
         self.prepare
             .existing(context, CONFIG, perm::WRITE)
             .or_else(|_| self.prepare.existing(context, "/", perm::ADMIN))?;
-        if !self.zab.are_ids_readable(list, current)
-            || !self.zab.could_commit(&Ensemble::from(list))
-        {
+        if !self.zab.could_commit(&Ensemble::from(list)) {
             return Err(Code::NEW_CONFIG_NO_QUORUM);
         }
         tracing::info!(

@@ -2,13 +2,13 @@
 //!
 //! Each server announces its limits on every link, and the leader enforces the lowest among the
 //! members. A member that is down must apply the same writes later, so its last announcement stays
-//! in force. Release 0.1.0 announces nothing.
+//! in force.
 
 use crate::tree::TreeView;
 use crate::zab::frame_kind::FrameKind;
 use crate::zab::message::{EncodedPeerMessage, PeerDecodeError};
 use falconer_wire::members::Members;
-use falconer_wire::{mutant, version};
+use falconer_wire::mutant;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A loaded tree takes at most about this many times the size of its snapshot.
@@ -128,10 +128,10 @@ impl EnsembleMemory {
 
     /// Forgets the limits of the peer's previous run, and returns the announcement to send on the
     /// new link.
-    pub(crate) fn on_peer_up(&mut self, peer: u16, version: u16) -> Option<EncodedPeerMessage> {
+    pub(crate) fn on_peer_up(&mut self, peer: u16) -> Option<EncodedPeerMessage> {
         self.peers.remove(&peer);
         self.listeners.remove(&peer);
-        (version >= version::LINK_EXTENSIONS && self.own != MemoryLimits::UNLIMITED).then(|| {
+        (self.own != MemoryLimits::UNLIMITED).then(|| {
             self.listeners.insert(peer);
             self.own.encode()
         })

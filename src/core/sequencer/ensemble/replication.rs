@@ -27,11 +27,11 @@ use std::sync::Arc;
 impl Sequencer {
     // ---- other servers
 
-    /// Reports a new connection to `peer`, which supports protocol versions up to `version`.
+    /// Reports a new connection to `peer`, which reads the data formats up to `version`.
     pub fn peer_up(&mut self, peer: u16, version: u16, now_ms: u64) {
         let announcements = [
-            self.cx.lists.on_peer_up(peer, version),
-            self.cx.memory.on_peer_up(peer, version),
+            self.cx.lists.on_peer_up(peer),
+            self.cx.memory.on_peer_up(peer),
         ];
         for message in announcements.into_iter().flatten() {
             self.cx.outbox.send_to_peer(peer, message);

@@ -143,8 +143,8 @@ pub(crate) struct ServerLists {
     own: u16,
     /// By server, this one included. Empty on a standalone server.
     lists: BTreeMap<u16, ListAnnouncement>,
-    /// The connected peers whose release reads announcements.
-    readers: BTreeSet<u16>,
+    /// The connected peers.
+    peers: BTreeSet<u16>,
     /// The committed membership.
     membership: Option<Members>,
     /// Derived from `lists` and `membership`.
@@ -183,11 +183,11 @@ impl ServerLists {
             .map(announce)
             .into_iter()
             .collect();
-        let readers = BTreeSet::new();
+        let peers = BTreeSet::new();
         let mut lists = ServerLists {
             own,
             lists,
-            readers,
+            peers,
             membership: None,
             pending: None,
             repaired: None,
@@ -248,19 +248,15 @@ impl ServerLists {
 
     // ---- announcements
 
-    /// Registers a link and returns the announcement to send on it, unless the peer's release would
-    /// not understand it.
-    pub(crate) fn on_peer_up(&mut self, peer: u16, version: u16) -> Option<EncodedPeerMessage> {
-        let own = self
-            .lists
-            .get(&self.own)
-            .filter(|_| version >= falconer_wire::version::LINK_EXTENSIONS)?;
-        self.readers.insert(peer);
+    /// Registers a link and returns the announcement to send on it.
+    pub(crate) fn on_peer_up(&mut self, peer: u16) -> Option<EncodedPeerMessage> {
+        let own = self.lists.get(&self.own)?;
+        self.peers.insert(peer);
         Some(own.encode())
     }
 
     pub(crate) fn on_peer_down(&mut self, peer: u16) {
-        self.readers.remove(&peer);
+        self.peers.remove(&peer);
         if self.lists.remove(&peer).is_some() {
             self.reconcile();
         }
@@ -296,7 +292,7 @@ impl ServerLists {
             self.reconcile();
         }
         let message = self.lists[&self.own].encode();
-        self.readers
+        self.peers
             .iter()
             .map(|peer| (*peer, message.clone()))
             .collect()
@@ -687,7 +683,7 @@ mod tests {
     #[test]
     fn an_edit_at_run_time_is_announced_once_there_is_a_membership() {
         let mut lists = view("", &["abc", "ab"], false);
-        lists.on_peer_up(2, falconer_wire::version::LINK_EXTENSIONS);
+        lists.on_peer_up(2);
         lists.edit(list("ab"));
         assert!(lists.announce(None).is_empty());
         lists.set_membership(list("abc"));

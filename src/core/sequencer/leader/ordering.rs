@@ -13,11 +13,11 @@ use crate::sequencer::config::ReapConfig;
 use crate::sequencer::context::{Now, SequencerContext};
 use crate::tree::{TreeState, TreeView, path};
 use falconer_wire::code::Code;
+use falconer_wire::data_format;
 use falconer_wire::extension::opcode::{LEAD, REMOVE_RECURSIVE, REPLACE, TRY_REMOVE};
 use falconer_wire::mutant;
 use falconer_wire::request::{ReconfigRequest, Request, opcode};
 use falconer_wire::txn::{Op, Origin, Txn};
-use falconer_wire::version;
 use std::sync::Arc;
 
 /// The lookups that a local shard has performed for a request, if any.
@@ -40,7 +40,7 @@ impl Leader {
 
         // The sender may have promised a newer version to a candidate that lost.
         if submit.body.len() > falconer_wire::limits::FRAME_BYTES_BASIC_MAX
-            && cx.zab.version() < version::LARGE_TRANSACTIONS
+            && cx.zab.version() < data_format::LARGE_TRANSACTIONS
         {
             return self.respond(
                 cx,
@@ -258,7 +258,7 @@ impl SequencerContext {
     /// Logs the client's address and user when due, so that the history shows the author of each
     /// write.
     pub(crate) fn log_identity(&mut self, session: i64, ids: &Identities, wall_ms: i64) {
-        if self.zab.version() >= version::IDENTITIES_AND_TREES
+        if self.zab.version() >= data_format::IDENTITIES_AND_TREES
             && self.clients.is_due_for_log(session, wall_ms)
         {
             let zxid = self.next_zxid();

@@ -9,8 +9,8 @@ use crate::sequencer::Sequencer;
 use crate::sequencer::context::SequencerContext;
 use crate::tree::TreeView;
 use falconer_wire::code::Code;
+use falconer_wire::data_format;
 use falconer_wire::txn::{Op, Origin};
-use falconer_wire::version;
 
 impl Sequencer {
     /// Drops all session state after the tree was replaced, since the new tree has no sessions.
@@ -49,8 +49,8 @@ impl Leader {
             );
         }
         let is_unreadable = state.replacement_has_child_sets(session)
-            && !cx.zab.do_all_read(version::KEEPER_CVERSION);
-        if cx.zab.version() < version::IDENTITIES_AND_TREES || is_unreadable {
+            && !cx.zab.do_all_read(data_format::KEEPER_CVERSION);
+        if cx.zab.version() < data_format::IDENTITIES_AND_TREES || is_unreadable {
             return cx.propose(
                 zxid,
                 wall_ms,

@@ -11,7 +11,7 @@ use falconer_wire::mutant;
 impl Sequencer {
     pub(crate) fn on_role_change(&mut self, change: RoleChange, now_ms: u64) {
         if change != RoleChange::Lost
-            && self.cx.zab.version() >= falconer_wire::version::LARGE_TRANSACTIONS
+            && self.cx.zab.version() >= falconer_wire::data_format::LARGE_TRANSACTIONS
         {
             self.cx.outbox.send_to_shards(FromSequencer::LargeRequests);
         }

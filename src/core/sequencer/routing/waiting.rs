@@ -6,9 +6,9 @@
 use crate::acl::identities::Identities;
 use crate::handoff::message::{SubmitRequest, ToSequencer, op};
 use crate::id_map::IdMap;
+use falconer_wire::data_format::RELAYS;
 use falconer_wire::extension::opcode::LEAD;
 use falconer_wire::txn::Origin;
-use falconer_wire::version::RELAYS;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 

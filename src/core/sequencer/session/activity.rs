@@ -67,7 +67,7 @@ impl SessionActivity {
     }
 
     /// Returns a report for the leader if every shard has drained its sockets since a heartbeat
-    /// arrived. A leader of an earlier release does not wait indefinitely for that, so active
+    /// arrived. One slow shard must not hold back the activity of the others, so active
     /// sessions are reported with the previous round after `delay_ms_max`.
     pub(crate) fn report(
         &mut self,

@@ -204,15 +204,6 @@ impl SessionDeadlines {
         }
     }
 
-    /// Treats a server that requests no lease as if it did, for `wait_ms` after its last report.
-    pub(crate) fn assume_lease(&mut self, server: u16, wait_ms: u64, session_ms: u64) {
-        let reported_ms = self.drained_ms(SessionHolder::Server(server), session_ms, &|_| true);
-        let lease = self.leases.entry(server).or_default();
-        lease.requested_ms = lease
-            .requested_ms
-            .max(session_ms.min(reported_ms + wait_ms));
-    }
-
     /// Records that `holder` had drained all its sockets at the real time `at_ms`.
     pub fn report(&mut self, holder: SessionHolder, at_ms: u64) {
         let at_ms = at_ms.saturating_sub(self.paused_ms);

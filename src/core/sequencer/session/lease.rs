@@ -11,7 +11,7 @@ use crate::sequencer::Sequencer;
 use crate::zab::RoleStatus;
 use crate::zab::frame_kind::FrameKind;
 use crate::zab::message::{EncodedPeerMessage, PeerDecodeError};
-use falconer_wire::{mutant, version};
+use falconer_wire::mutant;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -172,15 +172,9 @@ impl Sequencer {
 
         // The request goes first, because it tells the leader which run the report comes from.
         let request = self.next_lease_request(now_ms);
-        if self.cx.zab.does_peer_read(leader, version::LEASES) {
-            self.drain_zab_effects(now_ms);
-            self.cx
-                .outbox
-                .send_to_peer(leader, request.encode(FrameKind::LeaseRequest));
-        } else {
-            // A leader of an earlier release grants nothing. Following it must suffice.
-            self.on_lease_grant(request);
-        }
+        self.drain_zab_effects(now_ms);
+        let message = request.encode(FrameKind::LeaseRequest);
+        self.cx.outbox.send_to_peer(leader, message);
 
         if let Some((round, sessions)) = report {
             self.cx.zab.touch(round, sessions);
@@ -266,7 +260,7 @@ impl Sequencer {
         {
             if grant.server == me {
                 self.on_lease_grant(grant.request);
-            } else if self.cx.zab.does_peer_read(grant.server, version::LEASES) {
+            } else {
                 let message = grant.request.encode(FrameKind::LeaseGrant);
                 self.cx.outbox.send_to_peer(grant.server, message);
             }

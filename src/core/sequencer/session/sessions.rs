@@ -16,7 +16,7 @@ use falconer_auth::digest::same_secret;
 use falconer_wire::code::Code;
 use falconer_wire::limits::EXPIRED_NODES_PER_TURN;
 use falconer_wire::txn::{Op, Origin};
-use falconer_wire::version;
+
 use falconer_wire::zxid::Zxid;
 
 impl Leader {
@@ -293,17 +293,6 @@ impl Leader {
                 .due(session_ms, |server| cx.zab.is_followed_by(server))
         } else {
             self.deadlines.due_after_lease(session_ms, cx.server())
-        }
-    }
-
-    /// A follower of an earlier release serves without a lease. Its reports may be `syncLimit` late.
-    pub(crate) fn wait_for_earlier_releases(&mut self, cx: &SequencerContext, now_ms: u64) {
-        let session_ms = self.deadlines.turn(now_ms);
-        for server in cx.zab.learner_ids() {
-            if !cx.zab.does_peer_read(server, version::LEASES) {
-                self.deadlines
-                    .assume_lease(server, cx.config.zab.ack_stall_ms, session_ms);
-            }
         }
     }
 

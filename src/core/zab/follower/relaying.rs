@@ -6,7 +6,7 @@ use crate::zab::election::EpochVote;
 use crate::zab::protocol::message::PeerMessage;
 use crate::zab::replication::relay::REPORT_BEATS;
 use falconer_wire::members::NO_SERVER;
-use falconer_wire::{mutant, version};
+use falconer_wire::{data_format, mutant};
 
 /// Election timeouts for which a server stops relaying after it has lagged for one timeout.
 const RECOVERY_TIMEOUTS: u64 = 10;
@@ -188,7 +188,7 @@ impl FollowerState {
         let now_ms = cx.now_ms;
         let committed = cx.log.committed();
         let timeout_ms = cx.timeouts.write_ms(cx.now_ms);
-        let is_understood = cx.version() >= version::RELAYS;
+        let is_understood = cx.version() >= data_format::RELAYS;
         let relay = &mut self.relay;
         relay.behind_since_ms = if self.leader_commit > committed {
             relay.behind_since_ms.or(Some(now_ms))

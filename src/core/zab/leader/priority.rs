@@ -9,7 +9,7 @@ use crate::zab::ZabEffect;
 use crate::zab::context::ZabContext;
 use crate::zab::protocol::frame_kind::FrameKind;
 use crate::zab::protocol::message::{EncodedPeerMessage, PeerDecodeError};
-use falconer_wire::version;
+
 use std::collections::BTreeMap;
 
 /// The priority of a server that announces none.
@@ -141,11 +141,9 @@ impl Priorities {
 
     /// Whether `server` has announced that it has no link to `other`.
     pub(crate) fn lacks_link(&self, server: u16, other: u16) -> bool {
-        self.peers.get(&server).is_some_and(|peer| {
-            // With the default priority, release 0.4.0 sends its links only when it asks to lead.
-            let is_current = peer.priority != DEFAULT_PRIORITY || !peer.asks_to_lead;
-            is_current && !peer.links.contains(&other)
-        })
+        // Without priorities, a server sends its links only when it asks to lead.
+        let peer = self.peers.get(&server).filter(|_| self.are_used());
+        peer.is_some_and(|peer| !peer.links.contains(&other))
     }
 
     pub(crate) fn on_announcement(&mut self, peer: u16, announcement: PriorityAnnouncement) {
@@ -217,21 +215,16 @@ impl ZabContext {
         }
     }
 
-    /// Returns false if the peer's release would not understand the message.
-    pub(crate) fn send_priority(&mut self, peer: u16, asks_to_lead: bool) -> bool {
-        let reads_it = self.outbox.version_of(peer) >= version::PRIORITIES;
-        if reads_it {
-            let announcement = PriorityAnnouncement {
-                priority: self.priorities.own,
-                asks_to_lead,
-                links: self.outbox.peers().collect(),
-            };
-            self.outbox.push(ZabEffect::Send {
-                peer,
-                message: announcement.encode(),
-            });
-        }
-        reads_it
+    pub(crate) fn send_priority(&mut self, peer: u16, asks_to_lead: bool) {
+        let announcement = PriorityAnnouncement {
+            priority: self.priorities.own,
+            asks_to_lead,
+            links: self.outbox.peers().collect(),
+        };
+        self.outbox.push(ZabEffect::Send {
+            peer,
+            message: announcement.encode(),
+        });
     }
 }
 

@@ -1,12 +1,11 @@
-//! Negotiates the version of messages and transactions ([`falconer_wire::version`]). A new epoch
+//! Negotiates the [data format](falconer_wire::data_format). A new epoch
 //! uses the newest version that all members, including observers, and all connected peers support.
 //! The leader renews its epoch when a newer version becomes possible. The version is persisted with
 //! the epoch promise and never decreases, so no log holds records that its server cannot read after
 //! a restart.
 
 use crate::zab::context::ZabContext;
-use falconer_wire::members::{IDS_OF_FIRST_RELEASE, Member, Members};
-use falconer_wire::{mutant, version};
+use falconer_wire::{data_format, mutant};
 
 impl ZabContext {
     /// Returns the protocol version of the current epoch. Newer features are neither sent nor
@@ -38,18 +37,18 @@ impl ZabContext {
         } else {
             common.min(self.config.version)
         };
-        version::usable_up_to(common).max(self.disk.promise().version)
+        data_format::usable_up_to(common).max(self.disk.promise().version)
     }
 
     /// Whether this server can follow an epoch of `version`, even if it would not move to that
     /// version as the leader.
     pub(crate) fn supports(&self, version: u16) -> bool {
-        let newest = if self.config.version >= version::NEWEST {
-            version::KEEPER_CVERSION
+        let newest = if self.config.version >= data_format::DEFAULT {
+            data_format::NEWEST
         } else {
             self.config.version
         };
-        version <= newest && version::usable_up_to(version) == version
+        version <= newest && data_format::usable_up_to(version) == version
     }
 
     /// Whether every member and connected peer can read `version`, although the ensemble may not
@@ -61,23 +60,6 @@ impl ZabContext {
             .chain(self.outbox.peers())
             .filter(|server| *server != self.me());
         self.version() >= version || others.all(|server| self.outbox.version_of(server) >= version)
-    }
-
-    /// Whether every server that would receive `members` can parse its ids. Release 0.1.0 accepts
-    /// fewer ids, and a server that is down may still run it, unless `current` already rules that
-    /// out.
-    pub(crate) fn are_ids_readable(&self, members: &Members, current: &Members) -> bool {
-        let is_old = |server: &Member| IDS_OF_FIRST_RELEASE.contains(&server.id);
-        let listed = members
-            .servers()
-            .iter()
-            .filter(|server| is_old(server) && server.id != self.me())
-            .map(|server| server.id);
-        members.servers().iter().all(is_old)
-            || !current.servers().iter().all(is_old)
-            || listed
-                .chain(self.outbox.peers())
-                .all(|peer| self.outbox.version_of(peer) >= version::LINK_EXTENSIONS)
     }
 
     /// Disconnects peers that do not support the version that the ensemble has moved to since their

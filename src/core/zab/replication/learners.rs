@@ -13,8 +13,8 @@ use crate::zab::election::EpochVote;
 use crate::zab::protocol::message::{EncodedPeerMessage, PeerMessage, SyncMode};
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::members::encode_optional_id;
+use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
-use falconer_wire::{mutant, version};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -386,15 +386,8 @@ impl Learners {
             );
         }
 
-        let has_window = cx.outbox.version_of(peer) >= version::SNAPSHOT_WINDOW;
-        learner.stage = LearnerStage::Snapshot(SnapshotSend::new(
-            pointer,
-            if has_window {
-                cx.config.peer_window_bytes
-            } else {
-                0
-            },
-        ));
+        let send = SnapshotSend::new(pointer, cx.config.peer_window_bytes);
+        learner.stage = LearnerStage::Snapshot(send);
         learner.log_read = None;
         // The snapshot may cover the admission record, which the learner would then never receive.
         learner.admission_proposed = false;

@@ -1,8 +1,7 @@
 //! The progress of sending a snapshot to one learner.
 //!
 //! The learner's first request says where to start. Each later one reports how much it has stored,
-//! and the sender stays one window ahead. With a window of 0, for a peer without
-//! `version::SNAPSHOT_WINDOW`, each request gets one chunk.
+//! and the sender stays one window ahead.
 
 use crate::log::snapshot::SnapshotPointer;
 
@@ -30,8 +29,7 @@ impl SnapshotSend {
     }
 
     pub(crate) fn on_request(&mut self, offset: u64) {
-        let repeats =
-            self.window_bytes == 0 || self.requested.is_some_and(|requested| offset < requested);
+        let repeats = self.requested.is_some_and(|requested| offset < requested);
         self.next = if repeats {
             offset
         } else {
@@ -88,10 +86,5 @@ mod tests {
             [vec![30, 40, 50], vec![60], vec![], vec![80, 90], vec![]]
         );
         assert_eq!(chunks(15, &[30, 0]), [[30, 40], [0, 10]]);
-    }
-
-    #[test]
-    fn an_older_peer_gets_one_chunk_for_each_request() {
-        assert_eq!(chunks(0, &[0, 10, 10, 50]), [[0], [10], [10], [50]]);
     }
 }

@@ -39,7 +39,7 @@ fn survivors_that_connect_late_do_not_split_the_vote() {
     net.wait(110);
     let now_ms = net.now_ms;
     for (one, other) in [(a, b), (b, a)] {
-        net.zab(one).peer_up(other, version::NEWEST, now_ms);
+        net.zab(one).peer_up(other, link_version::CURRENT, now_ms);
     }
     net.settle();
     assert_eq!(
@@ -93,7 +93,7 @@ fn a_peer_that_connects_during_a_round_gets_a_pre_vote() {
     zab.tick(0);
     let (peer, round) = asked(zab).unwrap();
     assert_eq!((peer, asked(zab)), (2, None));
-    zab.peer_up(3, version::NEWEST, 20);
+    zab.peer_up(3, link_version::CURRENT, 20);
     assert_eq!(asked(zab), Some((3, round)));
 }
 

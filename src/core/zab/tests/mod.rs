@@ -11,8 +11,8 @@ use falconer_wire::batch::BatchBuilder;
 use falconer_wire::code::Code;
 use falconer_wire::raw_batch::RawBatch;
 use falconer_wire::txn::{Op, Origin, Txn};
-use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
+use falconer_wire::{data_format, link_version};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 mod broadcast;
@@ -117,7 +117,7 @@ impl ZabTestNet {
                     .get_mut(a)
                     .unwrap()
                     .zab
-                    .peer_up(*b, version::NEWEST, 0)
+                    .peer_up(*b, data_format::DEFAULT, 0)
             }
         }
         net
@@ -221,7 +221,7 @@ impl ZabTestNet {
                     .push((id, peer));
                 for (one, other) in [(id, peer), (peer, id)] {
                     self.zab(one).peer_down(other, now_ms);
-                    self.zab(one).peer_up(other, version::NEWEST, now_ms);
+                    self.zab(one).peer_up(other, link_version::CURRENT, now_ms);
                 }
             }
             ZabEffect::ReadSnapshot { .. } | ZabEffect::WriteSnapshot { .. } => {

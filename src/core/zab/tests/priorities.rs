@@ -20,7 +20,7 @@ fn net_with_observers(priorities: &[u32], observers: u16) -> ZabTestNet {
     for (server, priority) in (1..).zip(priorities) {
         net.zab(server).set_priority(*priority);
         for peer in (1..=voters + observers).filter(|peer| *peer != server) {
-            net.zab(server).peer_up(peer, version::PRIORITIES, 0);
+            net.zab(server).peer_up(peer, link_version::CURRENT, 0);
         }
     }
     net
@@ -91,8 +91,8 @@ fn no_transfer_leaves_an_observer_without_its_leader() {
         let note = net.zab(3).preferred_leader_note().unwrap();
         assert!(note.ends_with("it has no link to server 4"), "{note}");
         let now_ms = net.now_ms;
-        net.zab(1).peer_up(4, version::PRIORITIES, now_ms);
-        net.zab(4).peer_up(1, version::PRIORITIES, now_ms);
+        net.zab(1).peer_up(4, link_version::CURRENT, now_ms);
+        net.zab(4).peer_up(1, link_version::CURRENT, now_ms);
         assert_eq!(leaders(&mut net, 2000).last(), Some(&1), "{priorities:?}");
     }
 }

@@ -139,7 +139,7 @@ fn the_pre_vote_of_a_lagging_voter_does_not_end_a_transfer() {
     });
     net.cut.clear();
     let now_ms = net.now_ms;
-    net.zab(2).peer_up(3, version::NEWEST, now_ms);
+    net.zab(2).peer_up(3, link_version::CURRENT, now_ms);
 
     assert_successor_wins_after_pause(net);
 }

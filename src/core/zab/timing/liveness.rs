@@ -14,7 +14,7 @@ use crate::zab::context::ZabContext;
 use crate::zab::protocol::frame_kind::FrameKind;
 use crate::zab::protocol::message::{EncodedPeerMessage, PeerMessage};
 use crate::zab::{ZabConfig, ZabEffect};
-use falconer_wire::version;
+use falconer_wire::data_format;
 
 /// Timeouts without any input after which a link is closed.
 const LINK_TIMEOUTS: u64 = 5;
@@ -101,7 +101,7 @@ impl ZabContext {
     /// Whether the ensemble takes large requests, and none was announced within the election
     /// timeout.
     pub(crate) fn may_announce_large_request(&self, now_ms: u64) -> bool {
-        self.version() >= version::LARGE_TRANSACTIONS
+        self.version() >= data_format::LARGE_TRANSACTIONS
             && now_ms >= self.activity.next_large_request_ms
     }
 
@@ -112,8 +112,7 @@ impl ZabContext {
         }
         self.activity.next_large_request_ms = now_ms + self.config.election_timeout_ms;
         self.timeouts.expect_pauses(now_ms);
-        let reads_it = |peer: &u16| self.outbox.version_of(*peer) >= version::LARGE_TRANSACTIONS;
-        for peer in self.outbox.peers().filter(reads_it).collect::<Vec<_>>() {
+        for peer in self.outbox.peers().collect::<Vec<_>>() {
             self.outbox.push(ZabEffect::Send {
                 peer,
                 message: EncodedPeerMessage::extension(FrameKind::LargeRequest, &[]),

@@ -237,19 +237,7 @@ impl AckWatermarks {
                 ?disk,
                 "a peer's disk lacks acknowledged writes"
             );
-            // Release 0.1.0 reacts only to a watermark with its own disk id.
-            outbox.send(
-                peer,
-                &PeerMessage::Seen {
-                    disks: vec![
-                        seen,
-                        AckWatermark {
-                            incarnation: vote.disk_id,
-                            ..seen
-                        },
-                    ],
-                },
-            );
+            outbox.send(peer, &PeerMessage::Seen { disks: vec![seen] });
             return disk;
         }
         let replaces = |admission: &AckWatermark| {

@@ -122,8 +122,6 @@ impl HttpState {
         let request = [&word[..], &argument].concat();
         let stats = self.stats(word, argument).await;
         let id = stats.settings.server_id;
-        let port = self.client_address.port();
-        let options = self.survey_options();
         let server = self.server.clone();
         unblock(move || {
             let members = stats
@@ -137,16 +135,11 @@ impl HttpState {
             let others = members
                 .iter()
                 .filter(|member| member.id != id)
-                .map(|member| (member, peers.remove(&member.id)));
-            let others = survey::in_parallel(others, |(member, response)| match response {
-                Some(PeerResponse::Value(value)) => (member.id, Ok(value)),
-                Some(PeerResponse::Failed(error)) => (member.id, Err(error)),
-                Some(PeerResponse::Unsupported) => (
-                    member.id,
-                    survey::ask_json(member, port, &request, &options),
-                ),
-                None => (member.id, Err(format!("not connected to server {id}"))),
-            });
+                .map(|member| match peers.remove(&member.id) {
+                    Some(PeerResponse::Value(value)) => (member.id, Ok(value)),
+                    Some(PeerResponse::Failed(error)) => (member.id, Err(error)),
+                    None => (member.id, Err(format!("not connected to server {id}"))),
+                });
             [(id, Ok(own(stats)))].into_iter().chain(others).collect()
         })
         .await

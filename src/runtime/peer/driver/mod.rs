@@ -172,13 +172,13 @@ impl PeerLinkDriver {
         vacant.insert(PeerConn {
             peer,
             admission: self.links.initial_admission(),
-            queries: LinkQueries::new(peer, version),
+            queries: LinkQueries::new(peer),
             token,
             socket: Arc::new(socket),
             records: tls.is_some().then(Vec::new),
             sealer: SharedSealer::new(keys.send, tls),
             receiver: FrameReceiver::new(keys.receive),
-            queue: SendQueue::new(version),
+            queue: SendQueue::default(),
             fragments: Reassembly::default(),
             sending_bytes: 0,
             sending: false,
@@ -526,13 +526,8 @@ impl PeerLinkDriver {
                 .for_each(|peer| self.disconnect(peer, "another process has this server's id"));
         };
         for (peer, address) in duplicates {
-            if let Some(notice) = self
-                .current
-                .get(&peer)
-                .and_then(|index| self.conns[*index].queries.duplicate_notice(address))
-            {
-                self.enqueue(peer, |queue| queue.push_urgent(notice));
-            }
+            let notice = LinkQueries::duplicate_notice(address);
+            self.enqueue(peer, |queue| queue.push_urgent(notice));
         }
     }
 
@@ -646,7 +641,7 @@ impl PeerLinkDriver {
         let conn = &mut self.conns[index];
         tracing::warn!(peer = conn.peer, error = %why, "peer link down");
         conn.open = false;
-        conn.queue = SendQueue::new(0);
+        conn.queue = SendQueue::default();
         conn.fragments = Reassembly::default();
         // This fails only if the connection is already closed, which also ends the operations.
         let _ = SockRef::from(&*conn.socket).shutdown(Shutdown::Both);

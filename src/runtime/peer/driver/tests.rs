@@ -170,7 +170,7 @@ fn keys() -> (SessionKeys, SessionKeys) {
         has_history: false,
         incarnation: 1,
         uses: 1,
-        reads: 1,
+        reads: falconer_wire::link_version::CURRENT,
     };
     let mut first = Vec::new();
     let mut second = Vec::new();

@@ -35,7 +35,7 @@ use falconer_core::peer::{
     HandshakeRefusal, PeerHandshake, PeerHello, ReplicationView, Roster, SessionKeys,
 };
 use falconer_core::pipeline::new_data_dir::EPOCH_JUMP;
-use falconer_wire::version;
+use falconer_wire::link_version;
 use falconer_wire::zxid::Zxid;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,7 +63,7 @@ pub struct PeerLink {
     pub incarnation: u128,
     /// The cluster id that the peer reported.
     pub cluster: u128,
-    /// The newest protocol version that the peer can read.
+    /// The peer's link version.
     pub version: u16,
 }
 
@@ -120,7 +120,7 @@ pub struct DurableClusterState {
     /// Changes when the server joins a cluster.
     pub cluster: u128,
     pub has_history: bool,
-    /// The protocol version that the ensemble uses.
+    /// The data format that the ensemble uses.
     pub version: u16,
 }
 
@@ -180,7 +180,7 @@ impl ConnectorState {
             has_history,
             incarnation: self.incarnation,
             uses: version,
-            reads: version::LEASES,
+            reads: link_version::CURRENT,
         }
     }
 

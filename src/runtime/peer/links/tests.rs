@@ -4,6 +4,7 @@
 use super::*;
 use falconer_auth::tls::{PeerTlsConfig, TlsSessionError, read_store};
 use falconer_core::peer::PeerSecretKey;
+use falconer_wire::data_format;
 use socket2::{Domain, Socket, Type};
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpListener;
@@ -21,7 +22,7 @@ fn cluster_state(cluster: u128, has_history: bool) -> DurableClusterState {
     DurableClusterState {
         cluster,
         has_history,
-        version: version::OLDEST,
+        version: data_format::FIRST,
     }
 }
 

@@ -8,9 +8,9 @@ use crate::log::snapshot::SnapshotPointer;
 use crate::zab::voting::watermarks::AckWatermark;
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::code::Code;
+use falconer_wire::data_format;
 use falconer_wire::limits::{PEER_FRAME_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
 use falconer_wire::raw_batch::RawBatch;
-use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 use std::sync::Arc;
 
@@ -295,7 +295,8 @@ pub enum PeerDecodeError {
 
 /// Bits of the byte in `NewEpoch` that hold the [`EpochKind`]. The rest hold the version.
 const EPOCH_KIND_BITS: u32 = 2;
-const _: () = assert!(version::KEEPER_CVERSION - version::OLDEST < 1 << (8 - EPOCH_KIND_BITS));
+const _: () =
+    assert!(data_format::KEEPER_CVERSION - data_format::FIRST < 1 << (8 - EPOCH_KIND_BITS));
 
 /// Returns the length of the first frame in `bytes`, including its prefix; `None` if more bytes are
 /// needed.
@@ -479,7 +480,7 @@ impl<'a> PeerMessage<'a> {
                     EpochKind::Established => 2,
                     EpochKind::Found => 3,
                 };
-                w.u8(((version - version::OLDEST) as u8) << EPOCH_KIND_BITS | kind);
+                w.u8(((version - data_format::FIRST) as u8) << EPOCH_KIND_BITS | kind);
                 w.u128(*cluster);
                 w.position(*last);
                 w.zxid(*members);
@@ -888,7 +889,10 @@ fn decode_epoch_kind(r: &mut PeerMessageReader<'_>) -> Result<(EpochKind, u16), 
         2 => EpochKind::Established,
         _ => EpochKind::Found,
     };
-    Ok((kind, version::OLDEST + u16::from(byte >> EPOCH_KIND_BITS)))
+    Ok((
+        kind,
+        data_format::FIRST + u16::from(byte >> EPOCH_KIND_BITS),
+    ))
 }
 
 /// Decodes an epoch table, which must be non-empty and ordered.
