@@ -28,13 +28,7 @@ impl IterationBench {
     /// Sets up a client that sends `request` `count` times per iteration, after one simulated
     /// second of warm-up.
     fn of(request: &Request<'_>, count: usize) -> IterationBench {
-        let config = SoloConfig {
-            cluster: 1,
-            replica: ShardConfig::default(),
-            node: SequencerConfig::alone(1, 1),
-            state: TreeState::new(false),
-            keeps_batches: false,
-        };
+        let config = SoloConfig::new(ShardConfig::default(), SequencerConfig::alone(1, 1));
         let mut server = SoloServer::start(config);
         let client = server.accept(0, [1; 16]);
         assert!(server.shake_hands(client, 0, &[0; 16], 5000) > 0);

@@ -10,8 +10,8 @@ use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::message::{ToSequencer, next_record};
 use falconer_core::log::EpochPromise;
 use falconer_core::log::snapshot::SnapshotPointer;
-use falconer_core::pipeline::assembly::ServerOptions;
 use falconer_core::sequencer::{Sequencer, SequencerConfig, SequencerEffect};
+use falconer_core::shard::ShardShared;
 use falconer_core::shard::{ConnectionCounts, Shard, ShardAction, ShardConfig};
 use falconer_core::tree::snapshot::{SnapshotEncoder, SnapshotLoader};
 use falconer_core::tree::{TreeState, TreeView};
@@ -73,11 +73,12 @@ impl Default for Member {
             ..ShardConfig::default()
         };
         let mut state = TreeState::new(true);
-        let options = ServerOptions::for_tests();
+        let shared = ShardShared::default();
+        let lease = shared.lease.clone();
         let mut member = Member {
-            shard: options.shard(replica, state.publish(), Arc::default()),
+            shard: Shard::new(replica, state.publish(), shared),
             state,
-            sequencer: options.sequencer(config, ZabStartState::fresh(CLUSTER), 0),
+            sequencer: Sequencer::new(config, ZabStartState::fresh(CLUSTER), lease, 0),
             client: None,
             requests: 0,
             log: Vec::new(),

@@ -44,10 +44,8 @@ pub fn start(cluster: u128, keeps_batches: bool) -> SoloServer {
     };
     SoloServer::start(SoloConfig {
         cluster,
-        replica,
-        node,
-        state: TreeState::new(false),
         keeps_batches,
+        ..SoloConfig::new(replica, node)
     })
 }
 

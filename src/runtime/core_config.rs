@@ -12,7 +12,6 @@ use falconer_core::feed::FeedConfig;
 use falconer_core::log::LogConfig;
 use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::pipeline::ApplyStageOptions;
-use falconer_core::pipeline::assembly::ServerOptions;
 use falconer_core::prepare::PrepareConfig;
 use falconer_core::sequencer::{LocalSessionConfig, MembersConfig, ReapConfig, SequencerConfig};
 use falconer_core::shard::ShardConfig;
@@ -35,30 +34,6 @@ const BOOTSTRAP_DELAY_MS: u64 = 2000;
 /// Returns the interval at which a core reports session activity.
 pub(crate) fn tick_ms(config: &Settings) -> u64 {
     (u64::from(config.session.tick_time_ms) / 8).clamp(*TICK_MS.start(), *TICK_MS.end())
-}
-
-pub(crate) fn server_options(
-    config: &Settings,
-    server: &ServerShared,
-    has_apply_stage: bool,
-) -> ServerOptions {
-    let log_bytes = config.data.snapshot_log_kb.saturating_mul(1024);
-    ServerOptions {
-        keeper: config.keeper_profile(),
-        leader_priority: config.replication.leader_priority,
-        peak_bytes_max: server.plan.peak_bytes() as usize,
-        log_bytes_max: config.data.has_log_limit.then_some(log_bytes),
-        commit_window_us: config.tuning.commit_window_us.into(),
-        apply_stage: ApplyStageOptions {
-            has_core: has_apply_stage,
-            ..ApplyStageOptions::default()
-        },
-        restore_enabled: config.admin.restore_enabled,
-        watch_replay: config.watch.replay,
-        feed: server.feed.clone(),
-        load_permit: server.load_permit.clone(),
-        lease: server.lease.clone(),
-    }
 }
 
 pub(crate) fn auth_config(config: &Settings) -> AuthConfig {
@@ -138,6 +113,7 @@ fn zab_config(config: &Settings, members: &MembersConfig, seed: u64) -> ZabConfi
             0
         },
         rollback_protection: replication.rollback_protection,
+        priority: replication.leader_priority,
         seed,
         ..ZabConfig::new(config.server.id, ensemble)
     }
@@ -156,6 +132,7 @@ pub(crate) fn sequencer_config(
         tick_ms: u64::from(config.session.tick_time_ms),
         leaderless_ms: config.replication.leaderless_ms,
         tree_bytes_max: server.plan.tree_bytes as usize,
+        peak_bytes_max: server.plan.peak_bytes() as usize,
         waiting: server.plan.write_queues,
         zab: zab_config(config, &members, seed),
         members,
@@ -165,6 +142,7 @@ pub(crate) fn sequencer_config(
             enforce_quota: config.features.enforce_quota,
             lists_members: config.ensemble.is_some(),
             hash_key: server_hash_seed(),
+            rules: config.keeper_profile().rules,
         },
         zookeeper_passwords: config.session.zookeeper_passwords,
         local: LocalSessionConfig {
@@ -212,6 +190,7 @@ pub(crate) fn shard_config(
     boot: u32,
     core: usize,
     server: &ServerShared,
+    has_apply_stage: bool,
 ) -> ShardConfig {
     let mut hash_key = [0; 16];
     getrandom::fill(&mut hash_key).expect("cannot get random bytes from the kernel");
@@ -248,8 +227,13 @@ pub(crate) fn shard_config(
             .ensemble
             .as_ref()
             .map_or(String::new(), |ensemble| ensemble.members().to_string()),
-        audit: None,
+        audit: server.audit.as_ref().map(|audit| audit.user().to_owned()),
         hash_key,
+        keeper: config.keeper_profile(),
+        restore_enabled: config.admin.restore_enabled,
+        watch_replay: config.watch.replay,
+        // With a core for the apply stage, the sequencer is the limit.
+        write_lookups: has_apply_stage,
     }
 }
 
@@ -276,6 +260,11 @@ pub(crate) fn log_config(config: &Settings) -> LogConfig {
     };
     LogConfig {
         snapshot_payload_bytes: payload_bytes,
+        payload_bytes_max: if config.data.has_log_limit {
+            config.data.snapshot_log_kb.saturating_mul(1024)
+        } else {
+            u64::MAX
+        },
         snapshot_txns: u64::from(config.data.snapshot_txns),
         snapshots_retained: config.data.snapshots_retained as usize,
         slots_for_fallback: (room_bytes / LOG_SPACE_DIVISOR / SEGMENT_BYTES as u64)

@@ -4,7 +4,7 @@
 //! The thread builds the state machines and then runs the event loop. The pipeline core first loads
 //! the tree; the other cores wait for their view of it. A panic on any core aborts the process.
 
-use crate::core_config::{log_config, sequencer_config, server_options, shard_config, tick_ms};
+use crate::core_config::{log_config, sequencer_config, shard_config, tick_ms};
 use crate::event_loop::core_loop::CoreLoop;
 use crate::event_loop::pipeline::{PipelineChannels, PipelineDriver};
 use crate::event_loop::shard::{ShardChannels, ShardDriver};
@@ -21,9 +21,11 @@ use falconer_config::Settings;
 use falconer_config::thread_names::thread_name;
 
 use falconer_core::log::recovery::RecoveredLog;
-use falconer_core::pipeline::assembly::{PipelineParts, read_start_state};
-use falconer_core::pipeline::{AppliedTree, PipelineConfig, load_state};
-use falconer_core::shard::ShardConfig;
+use falconer_core::pipeline::{
+    AppliedTree, ApplyStageOptions, Pipeline, PipelineConfig, load_state,
+};
+use falconer_core::pipeline::{PipelineParts, read_start_state};
+use falconer_core::shard::{Shard, ShardShared};
 use falconer_core::tree::TreeView;
 
 use falconer_wire::limits::LARGE_STEP_NODES;
@@ -232,7 +234,6 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     let position = *loaded.expect("the committed zxid is at a batch boundary");
     let tick_ms = tick_ms(&config);
     let boot = recovered.run();
-    let options = server_options(&config, &server, has_apply_stage);
     let pipeline = ends.map(|(ends, waiting)| -> Result<PipelineDriver, StartError> {
         let report = |bytes| server.progress.set_done(bytes);
         let hash_seed = server_hash_seed();
@@ -266,6 +267,11 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
                 tick_ms,
                 hash_seed,
                 large_step_nodes: (core < server.shards).then_some(LARGE_STEP_NODES),
+                commit_window_us: config.tuning.commit_window_us.into(),
+                apply_stage: ApplyStageOptions {
+                    has_core: has_apply_stage,
+                    ..ApplyStageOptions::default()
+                },
             },
             sequencer,
             log: log_config(&config),
@@ -274,8 +280,11 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
             start: read_start_state(&*disk, &recovered)?,
             tree,
             seed,
+            feed: server.feed.clone(),
+            lease: server.lease.clone(),
+            load_permit: server.load_permit.clone(),
         };
-        let pipeline = options.pipeline(parts, server.now().ms);
+        let pipeline = Pipeline::new(parts, server.now().ms);
         let view = pipeline.sequencer().replication_view(true);
         if let Some(line) = view.line_of(id, committed.as_ref()) {
             server.loaded_line.get_or_init(|| line.clone());
@@ -290,14 +299,15 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     let Ok(view) = first_view.recv() else {
         return Ok(None);
     };
-    let audit = server.audit.as_ref().map(|audit| audit.user().to_owned());
-    let shard_config = ShardConfig {
-        audit,
-        ..shard_config(&config, boot, core, &server)
+    let shard_config = shard_config(&config, boot, core, &server, has_apply_stage);
+    let shared = ShardShared {
+        budgets: server.budgets.clone(),
+        feed: server.feed.clone(),
+        lease: server.lease.clone(),
     };
     let shard = ShardDriver::new(
         links,
-        options.shard(shard_config, view, server.budgets.clone()),
+        Shard::new(shard_config, view, shared),
         tick_ms,
         config.client.requests_outstanding_max > 0,
     );

@@ -8,19 +8,22 @@
 //! ```
 
 use falconer_core::conn_id::ConnId;
+use falconer_core::feed::FeedHub;
 use falconer_core::handoff::committed::CommittedBatch;
+use falconer_core::handoff::lease::ServerLease;
 use falconer_core::integrity::IntegrityConfig;
 use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::log::snapshot::SnapshotPointer;
 use falconer_core::log::{LogConfig, LogWriteId};
-use falconer_core::pipeline::assembly::{PipelineParts, ServerOptions};
+use falconer_core::pipeline::PipelineParts;
 use falconer_core::pipeline::submit_queues::SubmitQueues;
 use falconer_core::pipeline::work::{BackgroundTask, TaskResult};
 use falconer_core::pipeline::{
     AppliedTree, ClockReading, Pipeline, PipelineConfig, PipelineEffect, ShardMessage,
 };
+use falconer_core::pipeline::{ApplyStageOptions, LoadPermit};
 use falconer_core::sequencer::SequencerConfig;
-use falconer_core::shard::{ConnectionCounts, Shard, ShardAction, ShardConfig, SharedBudgets};
+use falconer_core::shard::{ConnectionCounts, Shard, ShardAction, ShardConfig, ShardShared};
 use falconer_core::tree::TreeState;
 use falconer_core::zab::ZabStartState;
 use falconer_core::zab::positions::Positions;
@@ -41,10 +44,28 @@ pub struct SoloConfig {
     /// The configuration of every shard; `shard` is overwritten for each.
     pub replica: ShardConfig,
     pub node: SequencerConfig,
+    pub integrity: IntegrityConfig,
+    /// It has no archive, because the log is not stored.
+    pub feed: Arc<FeedHub>,
     /// The initial state.
     pub state: TreeState,
     /// Whether to keep all committed batches for [`SoloServer::batches`].
     pub keeps_batches: bool,
+}
+
+impl SoloConfig {
+    /// Returns the configuration of an empty server without optional features.
+    pub fn new(replica: ShardConfig, node: SequencerConfig) -> SoloConfig {
+        SoloConfig {
+            cluster: 1,
+            replica,
+            node,
+            integrity: IntegrityConfig::default(),
+            feed: Arc::default(),
+            state: TreeState::new(false),
+            keeps_batches: false,
+        }
+    }
 }
 
 /// A client connection.
@@ -96,31 +117,25 @@ fn run_without_disk(task: BackgroundTask) -> TaskResult {
 
 impl SoloServer {
     pub fn start(config: SoloConfig) -> SoloServer {
-        SoloServer::start_with_budgets(config, Arc::default)
+        SoloServer::start_with(config, |_, _| ())
     }
 
-    /// Starts a server whose shards each get the result of `budgets`.
-    fn start_with_budgets(
+    /// Starts a server, after `adjust` has changed what each shard starts with.
+    fn start_with(
         config: SoloConfig,
-        budgets: impl Fn() -> Arc<SharedBudgets>,
+        adjust: impl Fn(&mut ShardConfig, &mut ShardShared),
     ) -> SoloServer {
         let SoloConfig {
             cluster,
             replica: shard_config,
             node: sequencer_config,
+            integrity,
+            feed,
             mut state,
             keeps_batches,
         } = config;
         let view = state.publish();
-        let options = ServerOptions::for_tests();
-        let shard = |k| {
-            let config = ShardConfig {
-                shard: k as u16,
-                ..shard_config.clone()
-            };
-            options.shard(config, view.clone(), budgets())
-        };
-        let shards: Vec<_> = (0..sequencer_config.shards).map(shard).collect();
+        let lease = Arc::<ServerLease>::default();
         let tail = LogPosition {
             zxid: state.applied(),
             chain: 0,
@@ -132,7 +147,7 @@ impl SoloServer {
             committed: tail.zxid,
             ..ZabStartState::fresh(cluster)
         };
-        let cores = shards.len();
+        let cores = sequencer_config.shards;
         let large_step_nodes = Some(LARGE_STEP_NODES);
         let pipeline = PipelineConfig {
             boot: sequencer_config.boot,
@@ -142,19 +157,40 @@ impl SoloServer {
             tick_ms: 1,
             hash_seed: 0,
             large_step_nodes,
+            commit_window_us: 0,
+            apply_stage: ApplyStageOptions::default(),
         };
         let parts = PipelineParts {
             config: pipeline,
             sequencer: sequencer_config,
             log: LogConfig::default(),
-            integrity: IntegrityConfig::default(),
+            integrity,
             recovered: &found,
             start,
             tree: AppliedTree::new(state, tail),
             seed: 0,
+            feed: feed.clone(),
+            lease: lease.clone(),
+            load_permit: LoadPermit::default(),
         };
+        let pipeline = Pipeline::new(parts, 0);
+
+        let shard = |k| {
+            let mut config = ShardConfig {
+                shard: k as u16,
+                ..shard_config.clone()
+            };
+            let mut shared = ShardShared {
+                budgets: Arc::default(),
+                feed: feed.clone(),
+                lease: lease.clone(),
+            };
+            adjust(&mut config, &mut shared);
+            Shard::new(config, view.clone(), shared)
+        };
+        let shards = (0..cores).map(shard).collect();
         let mut server = SoloServer {
-            pipeline: options.pipeline(parts, 0),
+            pipeline,
             submitted: SubmitQueues::new(cores),
             published: vec![VecDeque::new(); cores],
             shards,
@@ -178,16 +214,6 @@ impl SoloServer {
         server.execute_effects();
         server.settle();
         server
-    }
-
-    /// Configures the change feed. It has no archive, because the log is not stored.
-    #[cfg(test)]
-    pub(crate) fn set_feed(&mut self, config: falconer_core::feed::FeedConfig) {
-        let hub = Arc::new(falconer_core::feed::FeedHub::new(config));
-        self.pipeline.set_feed(hub.clone());
-        for shard in &mut self.shards {
-            shard.set_feed(hub.clone());
-        }
     }
 
     /// Accepts ZooKeeper learners on the last core, which must have no clients.

@@ -110,6 +110,11 @@ impl World {
             audit: has_features.then(|| "zk".into()),
             linearizable_reads: has_features,
             session_timeout_ms_max: i32::MAX,
+            watch_replay: has_features,
+            keeper: KeeperProfile {
+                has_ttl_nodes: has_features,
+                ..KeeperProfile::default()
+            },
             ..ShardConfig::default()
         };
         let prepare = PrepareConfig {
@@ -122,24 +127,14 @@ impl World {
             prepare,
             ..SequencerConfig::alone(replica.server, 1)
         };
-        let mut server = SoloServer::start(SoloConfig {
-            cluster: 1,
-            replica,
-            node,
-            state: TreeState::new(false),
-            keeps_batches: false,
-        });
         let hub = Arc::new(FeedHub::new(falconer_core::feed::FeedConfig {
             always_buffer: has_features,
             ..Default::default()
         }));
         hub.limit_copies(1 << 20);
-        server.pipeline.set_feed(hub.clone());
-        server.shards[0].set_feed(hub);
-        server.shards[0].set_watch_replay(has_features);
-        server.shards[0].set_keeper_profile(KeeperProfile {
-            has_ttl_nodes: has_features,
-            ..KeeperProfile::default()
+        let mut server = SoloServer::start(SoloConfig {
+            feed: hub,
+            ..SoloConfig::new(replica, node)
         });
         let bystander = server.accept(0, [1; 16]);
         server.shake_hands(bystander, 0, &[0; 16], 3_600_000);

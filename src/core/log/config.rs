@@ -21,6 +21,8 @@ pub struct LogConfig {
     /// Logged payload after which a snapshot is due. Half to all of the last snapshot's size
     /// applies instead if that is larger.
     pub snapshot_payload_bytes: u64,
+    /// Logged payload after which a snapshot is due, whatever the size of the tree.
+    pub payload_bytes_max: u64,
     /// Number of transactions after which a snapshot is also due, if snapshots are small or smaller
     /// than the logged payload.
     pub snapshot_txns: u64,
@@ -41,6 +43,7 @@ impl Default for LogConfig {
             prepare_bytes: 512 << 10,
             write_bytes_max: 1 << 20,
             snapshot_payload_bytes: 64 << 20,
+            payload_bytes_max: u64::MAX,
             snapshot_txns: 1_000_000,
             snapshots_retained: 3,
             mark_idle_ms: 5,

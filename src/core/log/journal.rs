@@ -211,12 +211,6 @@ impl Journal {
         self.space.set_room(room);
     }
 
-    /// Makes a snapshot due after this much logged payload at the latest, whatever the size of the
-    /// tree.
-    pub fn limit_payload_between_snapshots(&mut self, bytes: u64) {
-        self.space.schedule.limit_payload(bytes);
-    }
-
     /// Reports the time, and the size of the tree, which is about that of its next snapshot. Call
     /// after any [`Journal::tick`] that is due, because a retry whose time has passed is no
     /// deadline any more.

@@ -36,8 +36,6 @@ pub(super) struct SnapshotFacts {
 
 pub(super) struct SnapshotSchedule {
     config: LogConfig,
-    /// The operator's limit on the logged payload, whatever the size of the tree.
-    payload_bytes_max: u64,
     /// A random number that selects the threshold.
     draw: u64,
     since: LogGrowth,
@@ -52,16 +50,11 @@ impl SnapshotSchedule {
         let draw = xxh3_64_with_seed(&seed.to_le_bytes(), 0);
         SnapshotSchedule {
             config,
-            payload_bytes_max: u64::MAX,
             draw,
             since,
             running: None,
             rested_at_ms: 0,
         }
-    }
-
-    pub(super) fn limit_payload(&mut self, bytes: u64) {
-        self.payload_bytes_max = bytes;
     }
 
     pub(super) fn growth_mut(&mut self) -> &mut LogGrowth {
@@ -83,7 +76,7 @@ impl SnapshotSchedule {
         let bytes_min = self.config.snapshot_payload_bytes;
         let since = &self.since;
         since.payload_bytes.max(since.frame_bytes / PADDING_FACTOR)
-            >= bytes_min.min(self.payload_bytes_max)
+            >= bytes_min.min(self.config.payload_bytes_max)
             || since.txns >= self.config.snapshot_txns
     }
 
@@ -101,7 +94,7 @@ impl SnapshotSchedule {
         let drawn_bytes = last_bytes - self.draw % (last_bytes / 2 + 1);
         let due_bytes = (bytes_min.max(drawn_bytes)
             * if is_resting { RESTING_LOG_FACTOR } else { 1 })
-        .min(self.payload_bytes_max);
+        .min(self.config.payload_bytes_max);
         // The log reaches back to the second newest snapshot.
         let capacity_bytes = u64::from(config.slots_for_fallback) * facts.segment_bytes / 2;
         let extended_bytes = (LARGE_TXNS_LOG_FACTOR * last_bytes)
@@ -111,7 +104,7 @@ impl SnapshotSchedule {
         let is_small = last_bytes <= bytes_min.min(SMALL_SNAPSHOT_BYTES.max(payload_bytes));
         payload_bytes
             >= if has_large_txns {
-                due_bytes.max(extended_bytes.min(self.payload_bytes_max))
+                due_bytes.max(extended_bytes.min(self.config.payload_bytes_max))
             } else {
                 due_bytes
             }

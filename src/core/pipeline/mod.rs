@@ -9,12 +9,12 @@
 //! No clocks, files, sockets or threads are used here: time is an argument, disks are behind
 //! [`crate::log::disk::Disk`], and everything else is an [`PipelineEffect`].
 
-pub mod assembly;
 mod backup;
 mod effects;
 mod inputs;
 mod load;
 pub mod new_data_dir;
+mod start_state;
 mod steps;
 pub mod submit_queues;
 pub mod survivor;
@@ -26,9 +26,10 @@ pub use backup::BackupSource;
 pub use effects::{CoreControl, PipelineEffect, ShardMessage};
 pub use inputs::{ClockReading, PeerEvent, PipelineInputs};
 pub use load::{LoadError, load_snapshot, load_state, replay};
+pub use start_state::read_start_state;
 pub use steps::apply_stage::ApplyStageConfig;
 pub use steps::apply_stage::ApplyStageOptions;
-pub use steps::iteration::{Pipeline, PipelineConfig};
+pub use steps::iteration::{Pipeline, PipelineConfig, PipelineParts};
 pub use steps::stopping::ANSWERS_MS;
 pub use timeline::BatchTimeline;
 pub use tree::AppliedTree;

@@ -161,7 +161,8 @@ impl Preparer {
 
     /// Returns the remaining weight that removals in this request may have: see [`paths::weight`].
     fn weight_left(&self) -> usize {
-        self.rules
+        self.config
+            .rules
             .removed_weight_max
             .saturating_sub(self.weight_removed)
             .max(1)

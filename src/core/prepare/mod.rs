@@ -46,6 +46,7 @@ pub struct PrepareConfig {
     pub lists_members: bool,
     /// See [`Overlay::new`].
     pub hash_key: u64,
+    pub rules: WriteRules,
 }
 
 /// How much the changes of a multi may exceed its request. The rest of a transaction is reserved
@@ -131,7 +132,6 @@ pub struct Preparer {
     pub config: PrepareConfig,
     pub overlay: Overlay,
     pub quotas: QuotaEnforcer,
-    pub(crate) rules: WriteRules,
     /// Weight removed so far by recursive removals in the current multi.
     pub(crate) weight_removed: usize,
     /// The earliest time of the next warning.
@@ -296,7 +296,6 @@ impl Preparer {
             self,
             Preparer {
                 quotas: self.quotas.usage_only(),
-                rules: self.rules,
                 ..Preparer::new(self.config.clone())
             },
         )
@@ -373,11 +372,13 @@ impl Preparer {
             .ok_or(Code::NO_NODE)?;
         self.require(context, &parent, perm::CREATE)?;
         let path = match create.mode.is_sequential() {
-            true if parent.creates > self.rules.sequence_max => return Err(Code::SYSTEM_ERROR),
+            true if parent.creates > self.config.rules.sequence_max => {
+                return Err(Code::SYSTEM_ERROR);
+            }
             true => Cow::Owned(paths::sequential(requested, parent.creates)),
             false => requested.clone(),
         };
-        if !self.rules.is_valid_path(&path) {
+        if !self.config.rules.is_valid_path(&path) {
             return Err(Code::BAD_ARGUMENTS);
         }
         let key = self.overlay.key(&path);
@@ -471,7 +472,8 @@ impl Preparer {
         weight: u32,
     ) -> bool {
         let coming = (count + self.overlay.changes_owned_by(session)) * weight as usize;
-        cost::weight_owned(state, session) as usize + coming > self.rules.ephemeral_weight_max
+        cost::weight_owned(state, session) as usize + coming
+            > self.config.rules.ephemeral_weight_max
     }
 
     fn delete<'r>(
@@ -636,7 +638,7 @@ impl Preparer {
         acl: &AclList<'r>,
         version: i32,
     ) -> Result<PlannedChange<'r>, Code> {
-        if !self.rules.is_valid_path(path) {
+        if !self.config.rules.is_valid_path(path) {
             return Err(Code::BAD_ARGUMENTS);
         }
         let mut acl = self.fix_acl(context, acl)?;
@@ -694,7 +696,7 @@ impl Preparer {
     ) -> Result<NodeView, Code> {
         // An existing node has a valid path, so only a missing one needs validating.
         let missing = || {
-            if self.rules.is_valid_path(key.path) {
+            if self.config.rules.is_valid_path(key.path) {
                 Code::NO_NODE
             } else {
                 Code::BAD_ARGUMENTS
@@ -718,7 +720,8 @@ impl Preparer {
         let mut ahead = ops.node_writes();
         let prefetches = !lookups.cover(ops.count);
         let mut bytes = 0;
-        let bytes_max = ops.encoded_bytes().max(self.rules.multi_bytes) + MULTI_GROWTH_BYTES_MAX;
+        let bytes_max =
+            ops.encoded_bytes().max(self.config.rules.multi_bytes) + MULTI_GROWTH_BYTES_MAX;
         let outcome = ops.iter().try_for_each(|request| {
             if prefetches {
                 context.state.prefetch_in_request(&mut ahead, planned.len());
@@ -736,7 +739,7 @@ impl Preparer {
                 );
                 return Err(Code::BAD_ARGUMENTS);
             }
-            if self.weight_removed > self.rules.removed_weight_max {
+            if self.weight_removed > self.config.rules.removed_weight_max {
                 return Err(Code::NOT_EMPTY);
             }
             planned.push(change);

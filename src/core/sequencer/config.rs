@@ -23,6 +23,8 @@ pub struct SequencerConfig {
     pub waiting: SequencerQueueLimits,
     /// Memory limit of the tree. Above it, writes that could grow the tree are rejected.
     pub tree_bytes_max: usize,
+    /// Limit on the old and the new tree together, while one replaces the other.
+    pub peak_bytes_max: usize,
     /// Number of changed nodes from which a transaction counts as large: see `pacing`.
     pub large_step_nodes: u64,
     /// Derive session passwords as ZooKeeper does, instead of using the connection's random bytes.
@@ -48,6 +50,7 @@ impl SequencerConfig {
             counter_max: COUNTER_MAX,
             waiting: SequencerQueueLimits::default(),
             tree_bytes_max: usize::MAX,
+            peak_bytes_max: usize::MAX,
             large_step_nodes: LARGE_STEP_NODES,
             zookeeper_passwords: false,
             members: MembersConfig::default(),

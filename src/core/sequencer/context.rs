@@ -86,7 +86,11 @@ impl SequencerContext {
             proposals: Proposals::new(tail),
             validation: None,
             pacing: LargeTxnPacing::Free,
-            memory: EnsembleMemory::new(config.zab.server, config.tree_bytes_max),
+            memory: EnsembleMemory::new(
+                config.zab.server,
+                config.tree_bytes_max,
+                config.peak_bytes_max,
+            ),
             parked: ParkedRequests::default(),
             in_flight: RequestsInFlight::new(zab.server(), config.boot),
             owners: SessionOwners::default(),

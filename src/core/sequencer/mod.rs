@@ -32,6 +32,7 @@ pub(crate) use leader::pinned::{PinPressure, PinnedBudget};
 pub use leader::validation::{ValidationJob, ValidationResult};
 pub use outbox::SequencerEffect;
 
+use crate::handoff::lease::ServerLease;
 use crate::handoff::message::ToSequencer;
 use crate::log::EpochPromise;
 use crate::log::repair::MissingBatch;
@@ -93,12 +94,17 @@ pub struct Sequencer {
 
 impl Sequencer {
     /// Creates a sequencer from the state recovered from stable storage.
-    pub fn new(config: SequencerConfig, start: ZabStartState, now_ms: u64) -> Sequencer {
+    pub fn new(
+        config: SequencerConfig,
+        start: ZabStartState,
+        lease: Arc<ServerLease>,
+        now_ms: u64,
+    ) -> Sequencer {
         Sequencer {
             leader: None,
             local: LocalSessions::new(config.shards, config.tick_ms),
             touches: SessionActivity::new(config.shards),
-            lease: LeaseRenewal::default(),
+            lease: LeaseRenewal::new(lease),
             pinned: PinnedBudget::default(),
             held: HeldCommits::default(),
             next_reap_ms: now_ms + config.reap.interval_ms,

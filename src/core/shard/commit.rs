@@ -327,7 +327,7 @@ mod tests {
     #[test]
     fn a_shard_takes_only_the_views_that_it_may_read() {
         let mut state = TreeState::new(false);
-        let mut shard = Shard::new(ShardConfig::default(), state.publish());
+        let mut shard = Shard::new(ShardConfig::default(), state.publish(), Default::default());
         let failed_write = || Op::Error {
             code: Code::NO_NODE,
         };

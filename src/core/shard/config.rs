@@ -2,8 +2,12 @@
 
 use super::connection::conn::FourLetterArgLen;
 use super::limits::bounds::ShardLimits;
+use super::limits::budgets::SharedBudgets;
 use super::write::credit::CreditPool;
 use crate::acl::AuthConfig;
+use crate::feed::FeedHub;
+use crate::handoff::lease::ServerLease;
+use crate::keeper::KeeperProfile;
 use falconer_wire::limits::{HANDSHAKE_TIMEOUT_MS, READ_WORK_MAX, TURN_WORK_MAX};
 use falconer_wire::txn::ArchivedOrigin;
 use std::net::SocketAddr;
@@ -51,6 +55,23 @@ pub struct ShardConfig {
     /// A random secret, so that clients cannot choose paths that collide in this process's hash
     /// tables.
     pub hash_key: [u8; 16],
+    /// What the shard announces to Keeper's clients. The sequencer must have the same rules.
+    pub keeper: KeeperProfile,
+    /// Whether operators may replace the whole tree (`admin.restore.enabled`).
+    pub restore_enabled: bool,
+    /// The feed must then always buffer, or the shard does not see delivery marks.
+    pub watch_replay: bool,
+    /// The shard looks up the nodes of its writes for the sequencer. Its records then have a prefix
+    /// that only a `Pipeline` accepts.
+    pub write_lookups: bool,
+}
+
+/// The state that a shard shares with the rest of its server.
+#[derive(Clone, Default)]
+pub struct ShardShared {
+    pub budgets: Arc<SharedBudgets>,
+    pub feed: Arc<FeedHub>,
+    pub lease: Arc<ServerLease>,
 }
 
 impl Default for ShardConfig {
@@ -79,6 +100,10 @@ impl Default for ShardConfig {
             membership: String::new(),
             audit: None,
             hash_key: [0; 16],
+            keeper: KeeperProfile::default(),
+            restore_enabled: true,
+            watch_replay: false,
+            write_lookups: false,
         }
     }
 }

@@ -2,6 +2,7 @@
 //! and the queues for output.
 
 use super::actions::ActionQueue;
+use super::config::ShardShared;
 use super::connection::conn::{ClientConn, ConnPhase, SubmittedRequest};
 use super::connection::connection_table::ConnectionTable;
 use super::limits::budgets::ShardBudgets;
@@ -70,29 +71,29 @@ impl ShardContext {
     pub(super) fn new(
         mut config: ShardConfig,
         state: Arc<TreeView>,
-        shared: Arc<SharedBudgets>,
+        shared: ShardShared,
     ) -> ShardContext {
         // The budget keeps the limit that closes connections. The one in `config` only bounds what
         // is built ahead of the clients' reading.
-        let budgets = ShardBudgets::new(shared.clone(), &config.bounds);
+        let budgets = ShardBudgets::new(shared.budgets.clone(), &config.bounds);
         config.bounds.queued_bytes_max =
             budgets.pool().read_ahead_bytes(budgets.queued.total) as usize;
 
         ShardContext {
-            keeper: Arc::default(),
+            keeper: Arc::new(config.keeper.clone()),
             iteration: 0,
             now_us: 0,
             now_ms: 0,
             // In an ensemble, the sequencer reports when there is a leader.
             open: config.alone,
             quorum_lost: false,
-            lease: ShardLease::default(),
+            lease: ShardLease::new(shared.lease, config.alone),
             applied: state.applied(),
             state,
-            history: ChangeHistory::default(),
+            history: ChangeHistory::new(shared.feed),
             read_cache: ReadCache::default(),
             conns: ConnectionTable::default(),
-            sessions: SessionTable::new(shared),
+            sessions: SessionTable::new(shared.budgets),
             scheduler: Scheduler::new(config.credit_pool.clone()),
             budgets,
             reservations: Vec::new(),

@@ -27,7 +27,7 @@ mod session;
 mod write;
 
 pub use actions::ShardAction;
-pub use config::{ConnectionCounts, ShardConfig};
+pub use config::{ConnectionCounts, ShardConfig, ShardShared};
 pub use connection::conn;
 pub use inspect::{NodeWatcher, WatchPage, WatchSample};
 pub use limits::budgets::SharedBudgets;
@@ -72,35 +72,27 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// Creates a shard that has the budgets in `config.bounds` to itself.
-    pub fn new(config: ShardConfig, state: Arc<TreeView>) -> Shard {
-        Shard::with_budgets(config, state, Arc::default())
-    }
-
-    /// Creates a shard that shares those budgets with the others that have the same `budgets`.
-    pub fn with_budgets(
-        mut config: ShardConfig,
-        state: Arc<TreeView>,
-        budgets: Arc<SharedBudgets>,
-    ) -> Shard {
+    /// Creates a shard that serves `state`. Its server's pipeline must have been created first,
+    /// because that tells the feed where its history starts.
+    pub fn new(mut config: ShardConfig, state: Arc<TreeView>, shared: ShardShared) -> Shard {
         let configured_frame_bytes = config.bounds.frame_bytes_max;
         config.bounds.frame_bytes_max =
             configured_frame_bytes.min(falconer_wire::limits::FRAME_BYTES_BASIC_MAX);
         Shard {
             handshakes: Default::default(),
             authenticator: Default::default(),
-            writes: write::writes::WriteAdmission::new(),
+            writes: write::writes::WriteAdmission::new(&config),
             completions: Default::default(),
             delivery: changes::watch_delivery::WatchDelivery::new(
                 config.hash_key,
                 config.event_work_max,
             ),
-            readers: Default::default(),
+            readers: changes::readers::Readers::new(config.watch_replay),
             rates: Default::default(),
             configured_frame_bytes,
             queued_limit: Default::default(),
             shutdown: None,
-            cx: ShardContext::new(config, state, budgets),
+            cx: ShardContext::new(config, state, shared),
         }
     }
 
@@ -326,18 +318,6 @@ impl Shard {
     /// limit.
     pub fn set_outstanding_elsewhere(&mut self, requests: u64) {
         self.cx.outstanding_elsewhere = requests;
-    }
-
-    /// Sets whether clients may replace the whole tree (`admin.restore.enabled`). They may by
-    /// default, if they are operators.
-    pub fn set_restore_enabled(&mut self, enabled: bool) {
-        self.writes.restore_enabled = enabled;
-    }
-
-    /// Makes this shard look up the nodes of its writes for the sequencer. Its records then have a
-    /// prefix that only a `Pipeline` accepts.
-    pub fn enable_write_lookups(&mut self) {
-        self.writes.lookups_enabled = true;
     }
 
     /// Replaces the rate limits.

@@ -40,6 +40,7 @@ pub const CONFIG: LogConfig = LogConfig {
     prepare_bytes: 6 * BLOCK_BYTES as u64,
     write_bytes_max: 1 << 20,
     snapshot_payload_bytes: 70 << 10,
+    payload_bytes_max: u64::MAX,
     snapshot_txns: 50,
     snapshots_retained: 2,
     mark_idle_ms: 5,

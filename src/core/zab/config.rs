@@ -1,6 +1,7 @@
 //! The inputs that the replication state machine starts from: its settings, and the state recovered
 //! from disk.
 
+use super::leader::priority::DEFAULT_PRIORITY;
 use super::replication::positions::Positions;
 use super::replication::relay::RELAY_SEATS;
 use super::voting::quorum::Ensemble;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub struct ZabConfig {
     pub server: u16,
-    /// The newest protocol version that this server moves the ensemble to as its leader.
+    /// The newest data format that this server moves the ensemble to as its leader.
     pub version: u16,
     /// The last membership known to be committed, or else the static configuration.
     pub ensemble: Ensemble,
@@ -53,6 +54,8 @@ pub struct ZabConfig {
     /// After a restart, vote only once enough peers have been heard to reveal that the disk is an
     /// old copy.
     pub rollback_protection: bool,
+    /// `replication.leader_priority`.
+    pub priority: u32,
     /// Seeds the election timer jitter. Differs at every start.
     pub seed: u64,
 }
@@ -77,6 +80,7 @@ impl ZabConfig {
             relay_seats: RELAY_SEATS,
             bootstrap_delay_ms: 0,
             rollback_protection: false,
+            priority: DEFAULT_PRIORITY,
             seed: u64::from(server),
         }
     }

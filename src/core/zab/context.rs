@@ -112,7 +112,7 @@ impl ZabContext {
             epoch_limit: EpochLimit::new(start.promise.epoch, now_ms),
             pre_vote_grant: None,
             ended: 0,
-            priorities: Priorities::new(config.server, config.ack_stall_ms),
+            priorities: Priorities::new(config.server, config.priority, config.ack_stall_ms),
             timeouts: Timeouts::new(&config),
             activity: LoopActivity::new(now_ms),
             abandoned: None,

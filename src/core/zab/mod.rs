@@ -632,11 +632,6 @@ impl Zab {
             })
     }
 
-    /// Sets this server's leader priority. Call before any peer connects.
-    pub(crate) fn set_priority(&mut self, priority: u32) {
-        self.cx.priorities.set_own(priority);
-    }
-
     pub(crate) fn on_priority(&mut self, peer: u16, announcement: PriorityAnnouncement) {
         let asks_to_lead = announcement.asks_to_lead;
         let were_used = self.cx.priorities.are_used();

@@ -13,6 +13,7 @@ use crate::links::SimPeerLinks;
 use falconer_core::conn_id::ConnId;
 use falconer_core::feed::{ArchiveRead, FeedHub};
 use falconer_core::handoff::committed::CommittedBatch;
+use falconer_core::handoff::lease::ServerLease;
 use falconer_core::handoff::message::{FromSequencer, next_record};
 use falconer_core::handoff::wake::BatchProbes;
 use falconer_core::integrity::IntegrityConfig;
@@ -20,12 +21,14 @@ use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::log::snapshot::SnapshotPointer;
 use falconer_core::log::{LogWriteBuffer, LogWriteId};
 use falconer_core::peer::{PeerAddress, Roster};
-use falconer_core::pipeline::assembly::{PipelineParts, ServerOptions, read_start_state};
+use falconer_core::pipeline::LoadPermit;
 use falconer_core::pipeline::work::{BackgroundTask, LaneWorker, TaskLane, TaskResult};
 use falconer_core::pipeline::{
     AppliedTree, ClockReading, CoreControl, LoadError, PeerEvent, Pipeline, PipelineEffect,
     PipelineInputs, ShardMessage, load_state,
 };
+use falconer_core::pipeline::{PipelineParts, read_start_state};
+use falconer_core::shard::ShardShared;
 use falconer_core::shard::{LongRead, Shard, ShardAction, ShardConfig};
 use falconer_core::testing::disk::SimDisk;
 use falconer_core::tree::TreeView;
@@ -36,8 +39,8 @@ use falconer_wire::members::Members;
 use falconer_wire::zxid::Zxid;
 use memory::SmallPool;
 use settings::{
-    HASH_SEED, SCRUB_INTERVAL_MS, TICK_MS, log_config, node_config, pipeline_config,
-    replica_config, roster, server_options,
+    HASH_SEED, SCRUB_INTERVAL_MS, TICK_MS, feed_config, log_config, node_config, pipeline_config,
+    replica_config, roster,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -232,24 +235,26 @@ impl SimProcess {
             load_state(disk, found, committed, HASH_SEED, |_| ())?,
             position,
         );
-        let options = server_options(settings);
+        let pipeline_config = pipeline_config(settings, boot);
+        let feed = Arc::new(FeedHub::new(feed_config(settings)));
+        let lease = Arc::<ServerLease>::default();
+        let load_permit = LoadPermit::default();
         let shard_config = replica_config(settings, boot);
         let pool = settings.client_room_bytes.map(SmallPool::new);
         let budgets = pool.clone().map(SmallPool::budgets);
         let build_shard = |k: usize| {
             let config = ShardConfig {
                 shard: k as u16,
+                watch_replay: settings.has_consumers && k + 1 == settings.shards,
+                write_lookups: pipeline_config.apply_stage.has_core,
                 ..shard_config.clone()
             };
-            let options = ServerOptions {
-                watch_replay: options.watch_replay && k + 1 == settings.shards,
-                ..options.clone()
+            let shared = ShardShared {
+                budgets: budgets.clone().unwrap_or_default(),
+                feed: feed.clone(),
+                lease: lease.clone(),
             };
-            options.shard(
-                config,
-                tree.view().clone(),
-                budgets.clone().unwrap_or_default(),
-            )
+            Shard::new(config, tree.view().clone(), shared)
         };
         let shard = |k| SimShard {
             replica: build_shard(k),
@@ -288,7 +293,7 @@ impl SimProcess {
             was_reloaded: false,
         };
         let parts = PipelineParts {
-            config: pipeline_config(settings, boot),
+            config: pipeline_config,
             sequencer: node_config(settings, boot, known.clone()),
             log: log_config(settings),
             integrity: checks,
@@ -296,16 +301,16 @@ impl SimProcess {
             start: read_start_state(disk, found)?,
             tree,
             seed: u128::from(settings.seed) + u128::from(boot),
+            feed: feed.clone(),
+            lease,
+            load_permit: load_permit.clone(),
         };
-        let pipeline = options.pipeline(parts, now.ms);
+        let pipeline = Pipeline::new(parts, now.ms);
         let view = pipeline.sequencer().replication_view(true);
         let loaded_line = view.line_of(settings.server, known.as_ref());
         let roster = roster(settings, loaded_line, found.tail.zxid > Zxid::ZERO);
         let journal = pipeline.journal();
         let medium = (journal.durable(), journal.superblock().promise().epoch);
-        let ServerOptions {
-            feed, load_permit, ..
-        } = options;
         let mut process = SimProcess {
             archive: settings
                 .has_consumers

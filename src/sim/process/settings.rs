@@ -6,7 +6,6 @@ use falconer_core::feed::{FeedConfig, FeedHub};
 use falconer_core::keeper::{KeeperProfile, WriteRules};
 use falconer_core::log::LogConfig;
 use falconer_core::peer::{PeerAddress, Roster};
-use falconer_core::pipeline::assembly::ServerOptions;
 use falconer_core::pipeline::{ApplyStageConfig, ApplyStageOptions, LoadPermit, PipelineConfig};
 use falconer_core::prepare::PrepareConfig;
 use falconer_core::sequencer::{
@@ -59,11 +58,11 @@ pub struct ProcessSettings {
     pub relays: bool,
     /// Uses very small queue limits.
     pub tight: bool,
-    /// See [`crate::plan::SimPlan::small_writes`].
+    /// See [`crate::plan::RunPlan::small_writes`].
     pub small_writes: bool,
-    /// See [`crate::plan::SimPlan::offloads`].
+    /// See [`crate::plan::RunPlan::offloads`].
     pub offloads: bool,
-    /// See [`crate::plan::SimPlan::tunes`].
+    /// See [`crate::plan::RunPlan::tunes`].
     pub tunes: bool,
     /// See [`crate::plan::RunPlan::tree_room_bytes`].
     pub(crate) tree_room_bytes: Option<usize>,
@@ -78,7 +77,7 @@ pub struct ProcessSettings {
     pub rollback_protection: bool,
     /// The run has an edited server list, so links depend on each server's roster.
     pub edits_list: bool,
-    /// See [`crate::plan::SimPlan::scrubs`].
+    /// See [`crate::plan::RunPlan::scrubs`].
     pub scrubs: bool,
 }
 
@@ -113,24 +112,8 @@ fn auth_config() -> AuthConfig {
     }
 }
 
+/// Enables the apply stage in one run in three, and the group-commit window in one in five.
 pub(super) fn pipeline_config(settings: &ProcessSettings, boot: u32) -> PipelineConfig {
-    let server = settings.server;
-    let cores = settings.shards;
-    let alone = settings.members.is_none();
-    PipelineConfig {
-        boot,
-        server,
-        cores,
-        alone,
-        tick_ms: TICK_MS,
-        hash_seed: HASH_SEED,
-        large_step_nodes: settings.offloads.then_some(1),
-    }
-}
-
-/// Enables the apply stage and the shards' lookups in one run in three, and the group-commit
-/// window in one in five.
-pub(super) fn server_options(settings: &ProcessSettings) -> ServerOptions {
     // The same for all servers of a run.
     let run_seed = settings.seed ^ u64::from(settings.server) << 32;
     let mut rng = SimRng::new(run_seed ^ 0x57a6);
@@ -154,17 +137,14 @@ pub(super) fn server_options(settings: &ProcessSettings) -> ServerOptions {
         };
     }
 
-    let mut keeper = KeeperProfile::default();
-    if settings.version >= data_format::KEEPER_CVERSION {
-        keeper.rules = WriteRules::keeper(FRAME_BYTES_MAX);
-    }
-    ServerOptions {
-        keeper,
-        leader_priority: settings.priority.unwrap_or(DEFAULT_PRIORITY),
-        peak_bytes_max: settings.tree_room_bytes.map_or(usize::MAX, |room| {
-            TreeState::new(true).memory_bytes().saturating_add(room)
-        }),
-        log_bytes_max: settings.log_bytes_max,
+    PipelineConfig {
+        boot,
+        server: settings.server,
+        cores: settings.shards,
+        alone: settings.members.is_none(),
+        tick_ms: TICK_MS,
+        hash_seed: HASH_SEED,
+        large_step_nodes: settings.offloads.then_some(1),
         commit_window_us: if has_commit_window {
             1000
         } else if settings.adaptive_window {
@@ -173,16 +153,19 @@ pub(super) fn server_options(settings: &ProcessSettings) -> ServerOptions {
             0
         },
         apply_stage,
-        restore_enabled: true,
-        watch_replay: settings.has_consumers,
-        feed: Arc::new(FeedHub::new(feed_config(settings))),
-        load_permit: LoadPermit::default(),
-        lease: Arc::default(),
+    }
+}
+
+fn write_rules(settings: &ProcessSettings) -> WriteRules {
+    if settings.version >= data_format::KEEPER_CVERSION {
+        WriteRules::keeper(FRAME_BYTES_MAX)
+    } else {
+        WriteRules::default()
     }
 }
 
 /// Most servers have a very small buffer, so that consumers often read from the archive.
-fn feed_config(settings: &ProcessSettings) -> FeedConfig {
+pub(super) fn feed_config(settings: &ProcessSettings) -> FeedConfig {
     let mut rng = SimRng::new(settings.seed ^ 0xfeed);
     FeedConfig {
         buffer_bytes: *rng.pick(&[0, 4 << 10, 32 << 10, 16 << 20]),
@@ -205,6 +188,7 @@ pub(super) fn log_config(settings: &ProcessSettings) -> LogConfig {
             defaults.write_bytes_max
         },
         snapshot_payload_bytes: 1 << 30,
+        payload_bytes_max: settings.log_bytes_max.unwrap_or(u64::MAX),
         snapshot_txns: settings.snapshot_txns,
         ..defaults
     }
@@ -233,6 +217,10 @@ pub(super) fn replica_config(settings: &ProcessSettings, boot: u32) -> ShardConf
         linearizable_reads,
         local_sessions,
         read_only_mode: settings.read_only,
+        keeper: KeeperProfile {
+            rules: write_rules(settings),
+            ..KeeperProfile::default()
+        },
         ..ShardConfig::default()
     }
 }
@@ -264,6 +252,7 @@ fn zab_config(settings: &ProcessSettings, boot: u32, members: &MembersConfig) ->
         ack_stall_ms: settings.sync_limit_ms,
         relays: settings.relays,
         relay_seats: 1,
+        priority: settings.priority.unwrap_or(DEFAULT_PRIORITY),
         rollback_protection: settings.rollback_protection,
         // Only where it matters: runs are short.
         bootstrap_delay_ms: if settings
@@ -311,6 +300,9 @@ pub(super) fn node_config(
             LARGE_STEP_NODES
         },
         waiting: waiting_config(settings.tight),
+        peak_bytes_max: settings.tree_room_bytes.map_or(usize::MAX, |room| {
+            TreeState::new(true).memory_bytes().saturating_add(room)
+        }),
         local: LocalSessionConfig {
             enabled: settings.local_sessions,
             upgrading: true,
@@ -321,6 +313,7 @@ pub(super) fn node_config(
             extended_types_enabled: true,
             enforce_quota: true,
             lists_members,
+            rules: write_rules(settings),
             ..PrepareConfig::default()
         },
         zab: zab_config(settings, boot, &members),

@@ -9,7 +9,6 @@ use falconer_core::handoff::message::{
     FromSequencer, LocalSessionInfo, SequencerResponse, SessionParams, SubmitRequest, ToSequencer,
     op,
 };
-use falconer_core::pipeline::assembly::ServerOptions;
 use falconer_core::sequencer::{Sequencer, SequencerEffect};
 use falconer_core::zab::message::{EncodedPeerMessage, PeerMessage};
 use falconer_core::zab::quorum::Ensemble;
@@ -80,8 +79,7 @@ impl TestEnsemble {
                 ..SequencerConfig::alone(id, 2)
             };
             config.prepare.auth.digest_enabled = true;
-            let sequencer =
-                ServerOptions::for_tests().sequencer(config, ZabStartState::fresh(7), 0);
+            let sequencer = Sequencer::new(config, ZabStartState::fresh(7), Arc::default(), 0);
             (
                 id,
                 TestMember {

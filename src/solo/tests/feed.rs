@@ -260,10 +260,12 @@ fn every_set_acl_is_delivered_with_the_data_of_its_time() {
 
 #[test]
 fn deletions_beyond_the_index_of_acls_end_no_feed_and_reveal_nothing() {
-    let mut server = SoloServer::new();
-    server.set_feed(FeedConfig {
-        buffer_bytes: 1 << 20,
-        always_buffer: true,
+    let mut server = SoloServer::with(ScenarioSetup {
+        feed: Arc::new(FeedHub::new(FeedConfig {
+            buffer_bytes: 1 << 20,
+            always_buffer: true,
+        })),
+        ..ScenarioSetup::default()
     });
     let [other, stranger, owner, writer] = [
         server.session(0),

@@ -15,6 +15,10 @@ use std::sync::atomic::AtomicBool;
 fn server_with_node(was_reloaded: bool) -> SoloServer {
     let mut server = SoloServer::with(ScenarioSetup {
         state: || TreeState::new(true),
+        integrity: IntegrityConfig {
+            scrub_interval_ms: 100,
+            was_reloaded,
+        },
         ..ScenarioSetup::default()
     });
     let client = server.session(0);
@@ -27,13 +31,6 @@ fn server_with_node(was_reloaded: bool) -> SoloServer {
     assert_eq!(
         server.call(client, &Request::Create(request)).0.err,
         Code::OK
-    );
-    server.pipeline.enable_integrity_checks(
-        IntegrityConfig {
-            scrub_interval_ms: 100,
-            was_reloaded,
-        },
-        server.now.ms,
     );
     server
 }

@@ -49,6 +49,8 @@ struct ScenarioSetup {
     members: MembersConfig,
     local: LocalSessionConfig,
     reap: ReapConfig,
+    integrity: IntegrityConfig,
+    feed: Arc<FeedHub>,
     /// The initial state.
     state: fn() -> TreeState,
     /// Transactions per epoch.
@@ -77,6 +79,8 @@ impl Default for ScenarioSetup {
                 interval_ms: 1000,
                 ..ReapConfig::default()
             },
+            integrity: IntegrityConfig::default(),
+            feed: Arc::default(),
             state: || TreeState::new(false),
             counter_max: u32::MAX / 2,
             tree_bytes_max: usize::MAX,
@@ -97,6 +101,8 @@ impl SoloServer {
             members,
             local,
             reap,
+            integrity,
+            feed,
             state,
             counter_max,
             tree_bytes_max,
@@ -115,15 +121,14 @@ impl SoloServer {
             waiting,
             ..SequencerConfig::alone(shard_config.server, 2)
         };
-        let mut server = SoloServer::start(SoloConfig {
-            cluster: 1,
-            replica: shard_config,
-            node: sequencer_config,
+        let config = SoloConfig {
+            integrity,
+            feed,
             state: state(),
             keeps_batches: true,
-        });
-        server.shards[1].enable_write_lookups();
-        server
+            ..SoloConfig::new(shard_config, sequencer_config)
+        };
+        SoloServer::start_with(config, |config, _| config.write_lookups = config.shard == 1)
     }
 
     fn open(&mut self, shard: usize) -> SoloClient {

@@ -9,8 +9,13 @@ use falconer_wire::extension::ExtensionRequest;
 const REPLACE: Request<'static> = Request::Extension(ExtensionRequest::Replace);
 
 fn guarded() -> SoloServer {
+    guarded_with(true)
+}
+
+fn guarded_with(restore_enabled: bool) -> SoloServer {
     let mut shard_config = ShardConfig {
         server: 1,
+        restore_enabled,
         ..ShardConfig::default()
     };
     shard_config.auth.super_digest = Some(falconer_core::acl::digest_id(
@@ -131,10 +136,9 @@ fn a_malformed_snapshot_changes_nothing() {
 
 #[test]
 fn a_disabled_restore_is_denied_even_to_the_super_user() {
-    let mut server = guarded();
+    let mut server = guarded_with(false);
     let client = server.session(0);
     become_super(&mut server, client);
-    server.shards[0].set_restore_enabled(false);
     server.send(client, 1, &create("/kept"));
     server.send(client, 2, &REPLACE);
     server.settle();

@@ -79,6 +79,13 @@ pub(super) struct ApplyStage {
 }
 
 impl ApplyStage {
+    pub(super) fn new(options: ApplyStageOptions) -> ApplyStage {
+        ApplyStage {
+            options,
+            ..ApplyStage::default()
+        }
+    }
+
     /// Returns whether the state is lent to the stage and the pipeline may keep running.
     pub(super) fn overlaps(&self) -> bool {
         self.phase == Phase::Streaming
@@ -106,19 +113,6 @@ impl ApplyStage {
 }
 
 impl Pipeline {
-    /// Applies batches on the thread of [`crate::pipeline::work::TaskLane::Tree`] while the load is
-    /// high.
-    pub fn enable_apply_stage(&mut self, config: ApplyStageConfig) {
-        self.set_apply_stage_options(ApplyStageOptions {
-            has_core: true,
-            config,
-        });
-    }
-
-    pub(crate) fn set_apply_stage_options(&mut self, options: ApplyStageOptions) {
-        self.apply_stage.options = options;
-    }
-
     /// Returns whether the server has a core for the apply stage.
     pub fn has_apply_stage(&self) -> bool {
         self.apply_stage.options.has_core

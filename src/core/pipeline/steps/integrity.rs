@@ -115,13 +115,6 @@ impl IntegrityChecks {
 }
 
 impl Pipeline {
-    /// Enables the periodic checks. The host must then poll [`Pipeline::next_scrub`] and
-    /// [`Pipeline::repair`] after each iteration.
-    pub fn enable_integrity_checks(&mut self, config: IntegrityConfig, now_ms: u64) {
-        self.integrity = IntegrityChecks::new(config, now_ms);
-        self.postpone_scrub(now_ms);
-    }
-
     /// Call when the whole tree has been checked by loading it or by writing its snapshot.
     pub(super) fn postpone_scrub(&mut self, now_ms: u64) {
         let nodes = self.tree.view().node_count();

@@ -7,14 +7,18 @@
 //! After each call the host executes the effects and delivers the shard messages.
 
 use super::apply_stage::ApplyStage;
+use super::apply_stage::ApplyStageOptions;
 use super::commit_window::CommitWindow;
 use super::fetch_retry::FetchRetry;
 use super::install::SnapshotInstall;
 use super::integrity::IntegrityChecks;
 use super::stopping::ShutdownStage;
 use crate::feed::FeedHub;
+use crate::handoff::lease::ServerLease;
 use crate::integrity::IntegrityConfig;
+use crate::log::LogConfig;
 use crate::log::disk::Errno;
+use crate::log::recovery::RecoveredLog;
 use crate::log::snapshot::SnapshotPointer;
 use crate::log::{self, DiskRoom, Journal, LogWriteId};
 use crate::pipeline::backup::BackupSource;
@@ -23,8 +27,10 @@ use crate::pipeline::inputs::{ClockReading, PeerEvent, PipelineInputs};
 use crate::pipeline::timeline::BatchTimeline;
 use crate::pipeline::tree::AppliedTree;
 use crate::pipeline::work::{BackgroundTask, LoadPermit, SnapshotSource, TaskResult};
+use crate::sequencer::SequencerConfig;
 use crate::sequencer::{LinkFrame, PinPressure, Sequencer, SequencerEffect};
 use crate::timing::earliest;
+use crate::zab::ZabStartState;
 use crate::zab::{self, RoleStatus};
 use falconer_wire::batch::Batch;
 use falconer_wire::zxid::Zxid;
@@ -52,6 +58,26 @@ pub struct PipelineConfig {
     /// Number of changed nodes from which a batch is applied on a background thread, which then
     /// also validates large requests. `None` if this core has no clients to delay.
     pub large_step_nodes: Option<u64>,
+    /// How long a small batch may wait for more transactions.
+    pub commit_window_us: u64,
+    pub apply_stage: ApplyStageOptions,
+}
+
+/// The configuration, the recovered state and the shared state from which a pipeline starts.
+pub struct PipelineParts<'a> {
+    pub config: PipelineConfig,
+    pub sequencer: SequencerConfig,
+    pub log: LogConfig,
+    pub integrity: IntegrityConfig,
+    pub recovered: &'a RecoveredLog,
+    pub start: ZabStartState,
+    pub tree: AppliedTree,
+    /// Random bits for the journal.
+    pub seed: u128,
+    pub feed: Arc<FeedHub>,
+    pub lease: Arc<ServerLease>,
+    /// Shared with the worker that stores the snapshots of peers.
+    pub load_permit: LoadPermit,
 }
 
 /// A local snapshot being written.
@@ -99,14 +125,16 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    pub fn new(
-        config: PipelineConfig,
-        tree: AppliedTree,
-        mut sequencer: Sequencer,
-        journal: Journal,
-    ) -> Pipeline {
+    pub fn new(parts: PipelineParts<'_>, now_ms: u64) -> Pipeline {
+        let PipelineParts {
+            config, tree, feed, ..
+        } = parts;
+        let mut sequencer = Sequencer::new(parts.sequencer, parts.start, parts.lease, now_ms);
         sequencer.restore_admissions(tree.state());
-        Pipeline {
+        let journal = Journal::new(parts.recovered, parts.log, parts.seed);
+        feed.set_loaded_at(journal.superblock().cluster, tree.position());
+
+        let mut pipeline = Pipeline {
             config,
             tree,
             sequencer: Box::new(sequencer),
@@ -116,42 +144,28 @@ impl Pipeline {
             shard_messages: VecDeque::new(),
             writing: None,
             installing: None,
-            load_permit: LoadPermit::default(),
+            load_permit: parts.load_permit,
             fetch_retry: FetchRetry::default(),
             unapplied: VecDeque::new(),
-            apply_stage: ApplyStage::default(),
+            apply_stage: ApplyStage::new(config.apply_stage),
             first_shard: 0,
-            commit_window: CommitWindow::default(),
+            commit_window: CommitWindow::new(config.commit_window_us),
             timeline: BatchTimeline::default(),
             next_tick_ms: 0,
             maintained_ms: None,
             compacted_at: Zxid::ZERO,
             begun: false,
             stage: ShutdownStage::Running,
-            feed: Arc::default(),
-            integrity: IntegrityChecks::new(IntegrityConfig::default(), 0),
-        }
-    }
-
-    /// Lets a small batch wait up to `limit_us` for more transactions.
-    pub fn set_commit_window(&mut self, limit_us: u64) {
-        self.commit_window = CommitWindow::new(limit_us);
+            feed,
+            integrity: IntegrityChecks::new(parts.integrity, now_ms),
+        };
+        pipeline.postpone_scrub(now_ms);
+        pipeline
     }
 
     /// Replaces the configured server list of an ensemble member.
     pub fn set_server_list(&mut self, configured: falconer_wire::members::Members) {
         self.sequencer.set_server_list(configured);
-    }
-
-    /// Connects the pipeline to its server's change feed. Call before the first batch is applied.
-    pub fn set_feed(&mut self, hub: Arc<FeedHub>) {
-        hub.set_loaded_at(self.journal.superblock().cluster, self.tree.position());
-        self.feed = hub;
-    }
-
-    /// Connects the pipeline to the worker that stores the snapshots of peers.
-    pub fn set_load_permit(&mut self, permit: LoadPermit) {
-        self.load_permit = permit;
     }
 
     pub fn tree(&self) -> &AppliedTree {

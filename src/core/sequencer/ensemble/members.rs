@@ -84,11 +84,6 @@ impl Sequencer {
         }
     }
 
-    /// Sets `replication.leader_priority`. Call before any peer connects.
-    pub fn set_leader_priority(&mut self, priority: u32) {
-        self.cx.zab.set_priority(priority);
-    }
-
     /// Returns the replication layer, for its status.
     pub fn zab(&self) -> &crate::zab::Zab {
         &self.cx.zab

@@ -81,12 +81,12 @@ pub(crate) struct EnsembleMemory {
 }
 
 impl EnsembleMemory {
-    pub(crate) fn new(server: u16, tree_bytes: usize) -> EnsembleMemory {
+    pub(crate) fn new(server: u16, tree_bytes: usize, peak_bytes: usize) -> EnsembleMemory {
         EnsembleMemory {
             server,
             own: MemoryLimits {
                 tree_bytes,
-                ..MemoryLimits::UNLIMITED
+                peak_bytes,
             },
             configured_tree_bytes: tree_bytes,
             available_bytes: usize::MAX,

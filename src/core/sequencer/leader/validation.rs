@@ -91,11 +91,6 @@ impl ValidationJob {
 }
 
 impl Sequencer {
-    /// Sets the rules that writes must meet while this server leads.
-    pub fn set_write_rules(&mut self, rules: crate::keeper::WriteRules) {
-        self.cx.prepare.rules = rules;
-    }
-
     pub(crate) fn has_queued_check(&self) -> bool {
         matches!(self.cx.validation, Some(ValidationState::Queued(_)))
     }

@@ -58,13 +58,23 @@ impl LeaseRequest {
 }
 
 /// The state of this server's requests.
-#[derive(Default)]
 pub(crate) struct LeaseRenewal {
     shared: Arc<ServerLease>,
     requested: LeaseStart,
     last_request_ms: u64,
     /// When each voter last showed that it has no leader.
     leaderless_voters: BTreeMap<u16, u64>,
+}
+
+impl LeaseRenewal {
+    pub(crate) fn new(shared: Arc<ServerLease>) -> LeaseRenewal {
+        LeaseRenewal {
+            shared,
+            requested: LeaseStart::default(),
+            last_request_ms: 0,
+            leaderless_voters: BTreeMap::new(),
+        }
+    }
 }
 
 /// The requests that wait for a quorum to acknowledge a heartbeat, oldest first.
@@ -77,10 +87,6 @@ pub(crate) struct PendingGrant {
 }
 
 impl Sequencer {
-    pub(crate) fn set_lease(&mut self, shared: Arc<ServerLease>) {
-        self.lease.shared = shared;
-    }
-
     pub(crate) fn assert_lease_invariants(&self) {
         let lease = &self.lease;
         assert!(
@@ -298,7 +304,7 @@ mod tests {
         config.members.configured = Some(Members::parse(&text).unwrap());
         config.local.enabled = true;
 
-        let mut sequencer = Sequencer::new(config, ZabStartState::fresh(7), 0);
+        let mut sequencer = Sequencer::new(config, ZabStartState::fresh(7), Arc::default(), 0);
         sequencer.cx.gate.on_leader_found();
         sequencer
     }

@@ -156,7 +156,6 @@ impl ReaderQueue {
 }
 
 /// The readers of one shard, and their schedule.
-#[derive(Default)]
 pub(crate) struct Readers {
     pub queue: ReaderQueue,
     pub consumers: Consumers,
@@ -164,6 +163,14 @@ pub(crate) struct Readers {
 }
 
 impl Readers {
+    pub(crate) fn new(watch_replay: bool) -> Readers {
+        Readers {
+            queue: ReaderQueue::default(),
+            consumers: Consumers::default(),
+            replays: Replays::new(watch_replay),
+        }
+    }
+
     /// Adds a batch to the history before the shard applies it.
     #[inline]
     pub(crate) fn on_batch(&mut self, cx: &mut ShardContext, committed: &CommittedBatch) {
@@ -230,18 +237,6 @@ impl Readers {
 }
 
 impl Shard {
-    /// Connects the shard to its server's change feed. Call before it applies a batch, and after
-    /// `Pipeline::set_feed`.
-    pub fn set_feed(&mut self, hub: Arc<FeedHub>) {
-        self.cx.history = ChangeHistory::new(hub);
-    }
-
-    /// Enables watch replay. The feed must be configured to buffer always, or the shard does not
-    /// see delivery marks.
-    pub fn set_watch_replay(&mut self, enabled: bool) {
-        self.readers.replays.is_enabled = enabled;
-    }
-
     /// Runs the ready readers until this iteration's budget is spent.
     pub(crate) fn run_readers(&mut self) {
         // Output beyond one iteration's flushes would leave the cache before it is sent, and need

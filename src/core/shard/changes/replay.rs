@@ -103,6 +103,13 @@ pub(crate) struct Replays {
 }
 
 impl Replays {
+    pub(crate) fn new(is_enabled: bool) -> Replays {
+        Replays {
+            is_enabled,
+            ..Replays::default()
+        }
+    }
+
     pub(crate) fn on_batch(&mut self, batch: &ChangeBatch, sessions: &SessionTable) {
         if batch.marks.is_empty() || !batch.changes.is_empty() {
             self.last_activity = batch.end.zxid;

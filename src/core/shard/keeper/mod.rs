@@ -46,13 +46,6 @@ pub(super) fn detect_framing(conn: &mut ClientConn, received: &[u8]) {
     }
 }
 
-impl Shard {
-    /// Sets what this shard announces to Keeper's clients. The sequencer must have the same rules.
-    pub fn set_keeper_profile(&mut self, profile: KeeperProfile) {
-        self.cx.keeper = Arc::new(profile);
-    }
-}
-
 impl ShardContext {
     /// Decodes the next part of the connection's input, if it needs more. Returns whether it did.
     pub(super) fn decode_input(&mut self, conn: &mut ClientConn) -> bool {
@@ -110,7 +103,7 @@ mod tests {
             read_only_mode: true,
             ..ShardConfig::default()
         };
-        let mut shard = Shard::new(config, TreeState::new(false).publish());
+        let mut shard = Shard::new(config, TreeState::new(false).publish(), Default::default());
         let mut bytes = Vec::new();
         let id = shard
             .accept(

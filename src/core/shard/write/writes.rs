@@ -3,6 +3,7 @@
 
 use crate::cost;
 use crate::handoff::message::ToSequencer;
+use crate::shard::config::ShardConfig;
 use crate::shard::connection::conn::ClientConn;
 use crate::shard::context::ShardContext;
 use crate::shard::limits::large_requests::LARGE_BYTES;
@@ -30,10 +31,10 @@ pub(crate) struct WriteAdmission {
 }
 
 impl WriteAdmission {
-    pub(crate) fn new() -> WriteAdmission {
+    pub(crate) fn new(config: &ShardConfig) -> WriteAdmission {
         WriteAdmission {
-            restore_enabled: true,
-            lookups_enabled: false,
+            restore_enabled: config.restore_enabled,
+            lookups_enabled: config.write_lookups,
             is_on_leader: false,
         }
     }

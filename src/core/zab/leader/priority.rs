@@ -104,20 +104,16 @@ pub(crate) struct Priorities {
 }
 
 impl Priorities {
-    pub(crate) fn new(server: u16, sync_limit_ms: u64) -> Priorities {
+    pub(crate) fn new(server: u16, own: u32, sync_limit_ms: u64) -> Priorities {
         Priorities {
             server,
-            own: DEFAULT_PRIORITY,
+            own,
             probation_ms: PROBATION_MS.min(sync_limit_ms),
             peers: BTreeMap::new(),
             tenure: None,
             failures: BTreeMap::new(),
             chosen_until_ms: 0,
         }
-    }
-
-    pub(crate) fn set_own(&mut self, priority: u32) {
-        self.own = priority;
     }
 
     pub(crate) fn of(&self, server: u16) -> u32 {
@@ -252,7 +248,7 @@ mod tests {
 
     #[test]
     fn short_leaderships_double_the_wait_and_a_long_one_resets_it() {
-        let mut priorities = Priorities::new(1, 20_000);
+        let mut priorities = Priorities::new(1, DEFAULT_PRIORITY, 20_000);
         priorities.on_announcement(
             2,
             PriorityAnnouncement {

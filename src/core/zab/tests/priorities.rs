@@ -14,11 +14,14 @@ fn net_with_observers(priorities: &[u32], observers: u16) -> ZabTestNet {
         |_| ZabStartState::fresh(7),
         |config| ZabConfig {
             ack_stall_ms: 1000,
+            priority: priorities
+                .get(usize::from(config.server) - 1)
+                .copied()
+                .unwrap_or(config.priority),
             ..config
         },
     );
-    for (server, priority) in (1..).zip(priorities) {
-        net.zab(server).set_priority(*priority);
+    for server in 1..=priorities.len() as u16 {
         for peer in (1..=voters + observers).filter(|peer| *peer != server) {
             net.zab(server).peer_up(peer, link_version::CURRENT, 0);
         }

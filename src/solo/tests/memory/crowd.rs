@@ -49,14 +49,10 @@ impl Crowd {
             HOST_RESERVES,
             memory.clone(),
         ));
-        let config = SoloConfig {
-            cluster: 1,
-            node: SequencerConfig::alone(config.server, shards),
-            replica: config,
-            state: TreeState::new(false),
-            keeps_batches: false,
-        };
-        let mut server = SoloServer::start_with_budgets(config, || budgets.clone());
+        let node = SequencerConfig::alone(config.server, shards);
+        let config = SoloConfig::new(config, node);
+        let mut server =
+            SoloServer::start_with(config, |_, shared| shared.budgets = budgets.clone());
 
         let creator = server.session(0);
         server.call(creator, &client::create(NODE, &vec![0; VALUE_BYTES]));

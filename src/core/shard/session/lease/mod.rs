@@ -27,7 +27,6 @@ pub(crate) enum LeaseVerdict {
 }
 
 /// One shard's view of the lease.
-#[derive(Default)]
 pub(crate) struct ShardLease {
     server: Arc<ServerLease>,
     is_enforced: bool,
@@ -40,6 +39,18 @@ pub(crate) struct ShardLease {
 }
 
 impl ShardLease {
+    pub(crate) fn new(server: Arc<ServerLease>, is_standalone: bool) -> ShardLease {
+        ShardLease {
+            ran_ms: server.add_shard(),
+            server,
+            // No other server can expire the sessions of a standalone one.
+            is_enforced: !is_standalone,
+            opened_ms: 0,
+            next_check_ms: 0,
+            is_withholding: false,
+        }
+    }
+
     /// The leader starts the timeout of every session on this shard after this time, so it is as
     /// good as a renewal. The first clients need not wait for one.
     pub(crate) fn on_opened(&mut self, now_ms: u64) {
@@ -110,16 +121,6 @@ impl ShardContext {
 }
 
 impl Shard {
-    pub(crate) fn set_lease(&mut self, server: Arc<ServerLease>) {
-        self.cx.lease = ShardLease {
-            ran_ms: server.add_shard(),
-            server,
-            // No other server can expire the sessions of a standalone one.
-            is_enforced: !self.cx.config.alone,
-            ..ShardLease::default()
-        };
-    }
-
     /// Returns whether the connection is closing because the lease has ended.
     pub fn has_lost_lease(&self, id: ConnId) -> bool {
         let conn = self.cx.conns.get(id);

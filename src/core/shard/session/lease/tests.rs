@@ -30,9 +30,9 @@ impl TestShard {
             local_sessions,
             ..ShardConfig::default()
         };
-        let mut shard = Shard::new(config, TreeState::new(false).publish());
-        let lease = Arc::<ServerLease>::default();
-        shard.set_lease(lease.clone());
+        let shared = crate::shard::ShardShared::default();
+        let lease = shared.lease.clone();
+        let mut shard = Shard::new(config, TreeState::new(false).publish(), shared);
         shard.on_leader_generation(0, true);
 
         let conn = connect(&mut shard);

@@ -1,0 +1,28 @@
+//! Derives the state from which replication starts from a recovered log.
+
+use crate::log::disk::Disk;
+use crate::log::recovery::{RecoveredLog, RecoveryError};
+use crate::zab::ZabStartState;
+use crate::zab::positions::Positions;
+use std::sync::Arc;
+
+/// Reads ZAB's initial state from stable storage. Batches not known to be committed are published
+/// once an epoch is established.
+pub fn read_start_state(
+    disk: &impl Disk,
+    recovered: &RecoveredLog,
+) -> Result<ZabStartState, RecoveryError> {
+    let pending = recovered.pending(disk, recovered.committed)?;
+    Ok(ZabStartState {
+        promise: recovered.promise(),
+        positions: Positions::new(recovered.positions().iter().copied()),
+        committed: recovered.committed,
+        pending: pending.into_iter().map(Arc::new).collect(),
+        snapshot: recovered.snapshot,
+        incarnation: recovered.superblock.incarnation,
+        after_damage: recovered.superblock.after_damage,
+        founds: recovered.superblock.founds,
+        hole: recovered.hole.clone(),
+        seen: recovered.superblock.seen.to_vec(),
+    })
+}
