@@ -22,63 +22,11 @@ pub struct DeferrableWrites {
 /// A background job of the `Journal`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LogJob {
-    /// Writes zeros to the range `from..to` of a new segment file of length `bytes`. Creates the
-    /// file if `from` is 0. An empty range creates it without its disk space.
-    ///
-    /// If `bytes` is 0, the slot exists already: an empty range releases its disk space, and any
-    /// other allocates that part again.
-    PrepareSegment {
-        slot: u32,
-        bytes: u64,
-        from: u64,
-        to: u64,
-    },
-    WriteSuperblock(Box<Superblock>),
-    RemoveSnapshot {
-        zxid: Zxid,
-    },
-}
-
-impl LogJob {
-    /// Runs the job to completion.
-    pub fn run<D: Disk>(&self, disk: &D) -> Result<(), Errno> {
-        match self {
-            LogJob::PrepareSegment {
-                slot,
-                bytes: 0,
-                to: 0,
-                ..
-            } => release::release(disk, *slot),
-            LogJob::PrepareSegment {
-                slot, bytes, to: 0, ..
-            } => release::recreate(disk, *slot, *bytes),
-            LogJob::PrepareSegment {
-                slot,
-                bytes: 0,
-                from,
-                to,
-            } => release::refill(disk, *slot, *from..*to),
-            LogJob::PrepareSegment {
-                slot,
-                bytes,
-                from,
-                to,
-            } => segment::prepare_slice(disk, *slot, *bytes, *from..*to),
-            LogJob::WriteSuperblock(superblock) => superblock.write(disk, 1),
-            LogJob::RemoveSnapshot { zxid } => {
-                disk.remove(&snapshot::file_name(*zxid))?;
-                disk.sync_names()
-            }
-        }
-    }
-}
-
-/// A [`LogJob`] as the journal keeps it, with one variant for each kind of work.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum SpaceJob {
-    /// Zero-fills a part of the file of the slot that the superblock will count next.
+    /// Zero-fills a part of the file of the slot that the superblock will count next, and
+    /// whose length will be `bytes`. The first part creates the file.
     Create {
         slot: u32,
+        bytes: u64,
         part: Range<u64>,
     },
     /// Allocates a part of a released slot again.
@@ -90,9 +38,10 @@ pub(super) enum SpaceJob {
     Release {
         slot: u32,
     },
-    /// Creates the missing file of a released slot.
+    /// Creates the missing file of a released slot, without its disk space.
     Recreate {
         slot: u32,
+        bytes: u64,
     },
     WriteSuperblock(Box<Superblock>),
     RemoveSnapshot {
@@ -100,32 +49,32 @@ pub(super) enum SpaceJob {
     },
 }
 
-impl SpaceJob {
-    pub(super) fn to_log_job(&self, segment_bytes: u64) -> LogJob {
-        let prepare = |slot, bytes, part: Range<u64>| LogJob::PrepareSegment {
-            slot,
-            bytes,
-            from: part.start,
-            to: part.end,
-        };
-        match self.clone() {
-            SpaceJob::Create { slot, part } => prepare(slot, segment_bytes, part),
-            SpaceJob::Refill { slot, part } => prepare(slot, 0, part),
-            SpaceJob::Release { slot } => prepare(slot, 0, 0..0),
-            SpaceJob::Recreate { slot } => prepare(slot, segment_bytes, 0..0),
-            SpaceJob::WriteSuperblock(superblock) => LogJob::WriteSuperblock(superblock),
-            SpaceJob::RemoveSnapshot { zxid } => LogJob::RemoveSnapshot { zxid },
+impl LogJob {
+    /// Runs the job to completion.
+    pub fn run<D: Disk>(&self, disk: &D) -> Result<(), Errno> {
+        match self {
+            LogJob::Create { slot, bytes, part } => {
+                segment::prepare_slice(disk, *slot, *bytes, part.clone())
+            }
+            LogJob::Refill { slot, part } => release::refill(disk, *slot, part.clone()),
+            LogJob::Release { slot } => release::release(disk, *slot),
+            LogJob::Recreate { slot, bytes } => release::recreate(disk, *slot, *bytes),
+            LogJob::WriteSuperblock(superblock) => superblock.write(disk, 1),
+            LogJob::RemoveSnapshot { zxid } => {
+                disk.remove(&snapshot::file_name(*zxid))?;
+                disk.sync_names()
+            }
         }
     }
 
     pub(super) fn file_name(&self) -> String {
         match self {
-            SpaceJob::Create { slot, .. }
-            | SpaceJob::Refill { slot, .. }
-            | SpaceJob::Release { slot }
-            | SpaceJob::Recreate { slot } => segment::file_name(*slot),
-            SpaceJob::WriteSuperblock(_) => FILE_NAME.to_string(),
-            SpaceJob::RemoveSnapshot { zxid } => snapshot::file_name(*zxid),
+            LogJob::Create { slot, .. }
+            | LogJob::Refill { slot, .. }
+            | LogJob::Release { slot }
+            | LogJob::Recreate { slot, .. } => segment::file_name(*slot),
+            LogJob::WriteSuperblock(_) => FILE_NAME.to_string(),
+            LogJob::RemoveSnapshot { zxid } => snapshot::file_name(*zxid),
         }
     }
 }

@@ -9,7 +9,7 @@
 use super::disk::Errno;
 use super::error::DiskFailure;
 use super::feed::LogReaderMap;
-use super::job::{DeferrableWrites, LogJob, SpaceJob};
+use super::job::{DeferrableWrites, LogJob};
 use super::kept_snapshots::KeptSnapshots;
 use super::missing::MissingFiles;
 use super::recovery::RecoveredLog;
@@ -62,7 +62,7 @@ pub(super) struct LogSpace {
     /// See `Journal::set_reserve_in_use`.
     is_reserve_in_use: bool,
     generation: u64,
-    job: Option<SpaceJob>,
+    job: Option<LogJob>,
     /// When to repeat `job`, which was refused for lack of a resource.
     repeat_at_ms: Option<u64>,
     /// The last attempt of `job` was refused.
@@ -277,12 +277,12 @@ impl LogSpace {
 
     /// Returns whether files are being removed or released.
     pub(super) fn is_freeing(&self) -> bool {
-        matches!(self.job, Some(SpaceJob::Release { .. })) || self.is_removing()
+        matches!(self.job, Some(LogJob::Release { .. })) || self.is_removing()
     }
 
     fn is_removing(&self) -> bool {
         !self.snapshots.removals().is_empty()
-            || matches!(self.job, Some(SpaceJob::RemoveSnapshot { .. }))
+            || matches!(self.job, Some(LogJob::RemoveSnapshot { .. }))
     }
 
     /// See `Journal::remove_old_snapshots`.
@@ -416,7 +416,7 @@ impl LogSpace {
         zxid > self.floor()
             && !named_like_ours
             && !self.snapshots.removals().contains(&zxid)
-            && self.job != Some(SpaceJob::RemoveSnapshot { zxid })
+            && self.job != Some(LogJob::RemoveSnapshot { zxid })
     }
 
     /// See `Journal::install`.
@@ -444,7 +444,7 @@ impl LogSpace {
             "cannot change the cluster id of a non-empty log"
         );
         if self.promise.is_none()
-            && !matches!(self.job, Some(SpaceJob::WriteSuperblock(_)))
+            && !matches!(self.job, Some(LogJob::WriteSuperblock(_)))
             && promise == last
         {
             return true;
@@ -463,7 +463,7 @@ impl LogSpace {
 
     /// Returns whether the watermarks are durable and no superblock write is in flight.
     pub(super) fn is_written_down(&self) -> bool {
-        self.seen.is_none() && !matches!(self.job, Some(SpaceJob::WriteSuperblock(_)))
+        self.seen.is_none() && !matches!(self.job, Some(LogJob::WriteSuperblock(_)))
     }
 
     /// Returns whether the log is about to be replaced, which blocks appends.
@@ -521,11 +521,10 @@ impl LogSpace {
         {
             return None;
         }
-        let job = self.job.as_ref()?;
-        Some(job.to_log_job(self.segment_bytes()))
+        self.job.clone()
     }
 
-    fn next_job(&mut self, durable_zxid: Zxid, now_ms: u64) -> Option<SpaceJob> {
+    fn next_job(&mut self, durable_zxid: Zxid, now_ms: u64) -> Option<LogJob> {
         // After a crash, a snapshot that is ahead of the durable log would look like a lost log.
         let arrived = self
             .unreferenced_snapshot
@@ -558,7 +557,7 @@ impl LogSpace {
             }
 
             let seen = self.seen.take().unwrap_or(self.superblock.seen);
-            return Some(SpaceJob::WriteSuperblock(Box::new(Superblock {
+            return Some(LogJob::WriteSuperblock(Box::new(Superblock {
                 slots,
                 snapshot,
                 log_floor,
@@ -568,11 +567,12 @@ impl LogSpace {
         }
 
         if let Some(zxid) = self.snapshots.take_removal() {
-            return Some(SpaceJob::RemoveSnapshot { zxid });
+            return Some(LogJob::RemoveSnapshot { zxid });
         }
 
         let floor = self.floor();
-        let recreate = |slot| SpaceJob::Recreate { slot };
+        let bytes = self.segment_bytes();
+        let recreate = |slot| LogJob::Recreate { slot, bytes };
         // Missing slots are refilled one at a time, because the log can use the others meanwhile.
         self.release_slot()
             .or_else(|| self.remove_oldest_snapshot())
@@ -583,7 +583,7 @@ impl LogSpace {
 
     /// Gives up an old snapshot before a needed segment or the next snapshot fails for lack of its
     /// space.
-    fn remove_oldest_snapshot(&mut self) -> Option<SpaceJob> {
+    fn remove_oldest_snapshot(&mut self) -> Option<LogJob> {
         let is_short = if self.available() < READY_SLOTS {
             self.room.holds_snapshots
                 && !self.room.fits(
@@ -599,12 +599,12 @@ impl LogSpace {
             return None;
         }
         let zxid = self.snapshots.take_oldest()?;
-        Some(SpaceJob::RemoveSnapshot { zxid })
+        Some(LogJob::RemoveSnapshot { zxid })
     }
 
     /// Gives up a blank slot or the oldest segment if a snapshot needs the space, and the log can
     /// do without.
-    fn release_slot(&mut self) -> Option<SpaceJob> {
+    fn release_slot(&mut self) -> Option<LogJob> {
         let has_surplus = self.slots.allocated_count() > self.config.slots
             && self.slots.blank_count() + self.obsolete_segments() > READY_SLOTS;
         if !has_surplus || !self.starves_snapshots() {
@@ -612,7 +612,7 @@ impl LogSpace {
         }
         falconer_wire::mark!("log segment released for a snapshot");
         let slot = self.slots.release()?;
-        Some(SpaceJob::Release { slot })
+        Some(LogJob::Release { slot })
     }
 
     /// Returns whether the log needs another slot, or should have one to keep history.
@@ -648,7 +648,7 @@ impl LogSpace {
 
     /// Returns the next step in refilling a released slot, or else in adding one. The host refuses
     /// a new file while its reserve is in use.
-    fn prepare_slot(&self) -> Option<SpaceJob> {
+    fn prepare_slot(&self) -> Option<LogJob> {
         let step = self
             .config
             .prepare_bytes
@@ -663,12 +663,13 @@ impl LogSpace {
         let released = self.slots.first_released().filter(|_| may_start_refill);
         if let Some((slot, from)) = self.slots.refilling().or(released) {
             let part = part_from(from);
-            return Some(SpaceJob::Refill { slot, part });
+            return Some(LogJob::Refill { slot, part });
         }
 
         let slot = self.superblock.slots;
         let part = part_from(self.prepared);
-        (slot < SLOTS_MAX).then_some(SpaceJob::Create { slot, part })
+        let bytes = self.segment_bytes();
+        (slot < SLOTS_MAX).then_some(LogJob::Create { slot, bytes, part })
     }
 
     /// Handles the result of the running job. An error is fatal.
@@ -681,15 +682,15 @@ impl LogSpace {
         let was_refused = std::mem::take(&mut self.is_job_refused);
         match (&job, result) {
             // Another program has deleted the file of a released slot, or of the next one.
-            (SpaceJob::Release { slot } | SpaceJob::Refill { slot, .. }, Err(Errno::ENOENT)) => {
+            (LogJob::Release { slot } | LogJob::Refill { slot, .. }, Err(Errno::ENOENT)) => {
                 self.slots.on_missing(*slot);
             }
-            (SpaceJob::Create { .. }, Err(Errno::ENOENT)) if self.prepared > 0 => self.prepared = 0,
+            (LogJob::Create { .. }, Err(Errno::ENOENT)) if self.prepared > 0 => self.prepared = 0,
             // A slot that could not be released is still obsolete, and one that could not be
             // recreated is reported again.
-            (SpaceJob::Release { .. } | SpaceJob::Recreate { .. }, result)
+            (LogJob::Release { .. } | LogJob::Recreate { .. }, result)
                 if !result.is_err_and(Errno::is_failure) => {}
-            (SpaceJob::Refill { slot, part }, Ok(())) => {
+            (LogJob::Refill { slot, part }, Ok(())) => {
                 self.segment_refused = false;
                 if part.end < self.segment_bytes() {
                     self.slots.on_partly_refilled(*slot, part.end);
@@ -697,13 +698,11 @@ impl LogSpace {
                     self.slots.on_refilled(*slot);
                 }
             }
-            (SpaceJob::Create { part, .. }, Ok(())) => {
+            (LogJob::Create { part, .. }, Ok(())) => {
                 self.segment_refused = false;
                 self.prepared = part.end;
             }
-            (SpaceJob::Create { .. } | SpaceJob::Refill { .. }, Err(errno))
-                if !errno.is_failure() =>
-            {
+            (LogJob::Create { .. } | LogJob::Refill { .. }, Err(errno)) if !errno.is_failure() => {
                 if !self.segment_refused {
                     tracing::warn!(error = %errno, "cannot allocate a log segment; retrying");
                 }
@@ -712,7 +711,7 @@ impl LogSpace {
                 self.slots.abandon_refill();
                 self.retry_at_ms = now_ms + self.config.retry_ms;
             }
-            (SpaceJob::WriteSuperblock(written), Ok(())) => {
+            (LogJob::WriteSuperblock(written), Ok(())) => {
                 return Ok(self.on_superblock_written(**written, now_ms));
             }
             (_, Ok(())) => {}
@@ -812,18 +811,18 @@ impl LogSpace {
         }
 
         match &self.job {
-            Some(SpaceJob::Create { slot, .. }) => assert_eq!(*slot, self.superblock.slots),
+            Some(LogJob::Create { slot, .. }) => assert_eq!(*slot, self.superblock.slots),
             Some(
-                SpaceJob::Refill { slot, .. }
-                | SpaceJob::Release { slot }
-                | SpaceJob::Recreate { slot },
+                LogJob::Refill { slot, .. }
+                | LogJob::Release { slot }
+                | LogJob::Recreate { slot, .. },
             ) => self.slots.assert_disposable(*slot),
-            Some(SpaceJob::WriteSuperblock(next)) => assert!(
+            Some(LogJob::WriteSuperblock(next)) => assert!(
                 next.snapshot_zxid() >= self.floor()
                     && next.promised_epoch >= self.superblock.promised_epoch,
                 "the superblock moves back"
             ),
-            Some(SpaceJob::RemoveSnapshot { zxid }) => assert_unreferenced(*zxid),
+            Some(LogJob::RemoveSnapshot { zxid }) => assert_unreferenced(*zxid),
             None => {}
         }
     }

@@ -113,10 +113,10 @@ fn a_log_without_a_free_slot_prepares_one_in_larger_steps() {
                 chain: 0,
             });
         }
-        let Some(LogJob::PrepareSegment { to, .. }) = space.start_due_job(Zxid::ZERO, 0) else {
+        let Some(LogJob::Create { part, .. }) = space.start_due_job(Zxid::ZERO, 0) else {
             panic!("no segment is prepared")
         };
-        to
+        part.end
     };
     assert!(first_step(1) == 4096 && first_step(0) > 4 * 4096);
 }

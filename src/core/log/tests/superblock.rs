@@ -62,21 +62,20 @@ fn a_promise_waits_for_one_slice_of_a_new_segment_at_most() {
     journal.tick(0, &mut out);
     let mut slices = 0;
     for epoch in 1..6 {
-        let LogJob::PrepareSegment { from, to, .. } = job(&mut out) else {
+        let LogJob::Create { part, .. } = job(&mut out) else {
             panic!("a segment is being prepared")
         };
-        assert!(to - from <= 512 << 10);
+        assert!(part.end - part.start <= 512 << 10);
         slices += 1;
         journal.promise(promise(epoch, 3), &mut out);
         assert!(
             out.is_empty(),
             "a promise is reported only once it is durable"
         );
-        LogJob::PrepareSegment {
+        LogJob::Create {
             slot: 2,
             bytes,
-            from,
-            to,
+            part,
         }
         .run(&disk)
         .unwrap();
