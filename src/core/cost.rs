@@ -14,7 +14,7 @@ use falconer_wire::jute::JuteReader;
 use falconer_wire::limits::{
     GATHERED_BYTES_MAX, MULTI_READ_BYTES_MAX, PAGE_BYTES_MAX, REMOVE_NODES_MAX, SMALL_SHARE,
 };
-use falconer_wire::request::keeper::{LIST_RECURSIVE, ListRecursive, ReadOp};
+use falconer_wire::request::keeper::{ListRecursive, decode_reads};
 use falconer_wire::request::{Request, opcode};
 use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
 
@@ -131,24 +131,18 @@ pub fn reply_bytes(state: &TreeView, session: i64, request: &Request<'_>) -> usi
             .map(|op| reply_bytes(state, session, &op))
             .sum::<usize>()
             .min(MULTI_READ_BYTES_MAX),
+        Request::ListRecursive(list) => recursive_list_bytes(state, list),
         _ => 0,
     };
     SMALL + record.min(GATHERED_BYTES_MAX)
 }
 
-/// Like [`reply_bytes`], for any operation of a multiRead.
-pub(crate) fn result_bytes(state: &TreeView, session: i64, op: &ReadOp<'_>) -> usize {
+/// Estimates the size of the response to a recursive list.
+fn recursive_list_bytes(state: &TreeView, list: &ListRecursive<'_>) -> usize {
     const NAMES: usize = 64;
-    match op {
-        ReadOp::Request(request) => reply_bytes(state, session, request),
-        ReadOp::ListRecursive(ListRecursive { path, paths_max }) => {
-            let paths = state
-                .find(path)
-                .map_or(0, |node| node.descendants().min(*paths_max))
-                as usize;
-            ((1 + paths) * (path.len() + NAMES)).min(GATHERED_BYTES_MAX)
-        }
-    }
+    let descendants = state.find(&list.path).map_or(0, |node| node.descendants());
+    let paths = descendants.min(list.paths_max) as usize;
+    (1 + paths) * (list.path.len() + NAMES)
 }
 
 /// Returns an upper bound on the total length of the paths below a node.
@@ -158,17 +152,14 @@ pub(crate) fn path_bytes_below(node: NodeRef<'_>) -> usize {
 
 /// Estimates the work of a read that is too long for a shard, which decides its place in the queue.
 pub(crate) fn of_long_read(state: &TreeView, session: i64, op: i32, body: &[u8]) -> u64 {
-    let of = |op: ReadOp<'_>| match &op {
-        ReadOp::ListRecursive(list) => state.find(&list.path).map_or(0, path_bytes_below) as u64,
-        ReadOp::Request(request) => reply_bytes(state, session, request) as u64,
+    let of = |op: Request<'_>| match &op {
+        Request::ListRecursive(list) => state.find(&list.path).map_or(0, path_bytes_below) as u64,
+        request => reply_bytes(state, session, request) as u64,
     };
     match op {
         opcode::MULTI_READ if body.len() as u64 > SMALL_SHARE => GATHERED_BYTES_MAX as u64,
-        opcode::MULTI_READ => ReadOp::decode_all(body).flatten().map(of).sum(),
-        LIST_RECURSIVE => ListRecursive::decode(&mut JuteReader::new(body))
-            .map(ReadOp::ListRecursive)
-            .map_or(0, of),
-        op => Request::decode(op, body).map(ReadOp::Request).map_or(0, of),
+        opcode::MULTI_READ => decode_reads(body).flatten().map(of).sum(),
+        op => Request::decode(op, body).map_or(0, of),
     }
 }
 
@@ -180,11 +171,9 @@ pub fn held_reply_bytes(
     frame: &[u8],
     written_bytes: usize,
 ) -> usize {
-    let of = |op: ReadOp<'_>| match op {
-        ReadOp::Request(Request::Ping | Request::Exists { .. }) => {
-            result_bytes(state, session, &op)
-        }
-        _ => result_bytes(state, session, &op).max(written_bytes),
+    let of = |op: Request<'_>| match op {
+        Request::Ping | Request::Exists { .. } => reply_bytes(state, session, &op),
+        _ => reply_bytes(state, session, &op).max(written_bytes),
     };
     let Some((op, body)) = frame
         .get(4..)
@@ -194,18 +183,13 @@ pub fn held_reply_bytes(
     };
     match i32::from_be_bytes(*op) {
         // The estimate stops at a size that pauses the connection anyway.
-        opcode::MULTI_READ => ReadOp::decode_all(body)
+        opcode::MULTI_READ => decode_reads(body)
             .flatten()
             .try_fold(0, |bytes, op| {
                 Some(bytes + of(op)).filter(|bytes| *bytes < MULTI_READ_BYTES_MAX)
             })
             .map_or(MULTI_READ_BYTES_MAX, |bytes| bytes.max(REQUEST as usize)),
-        LIST_RECURSIVE => ListRecursive::decode(&mut JuteReader::new(body))
-            .map(ReadOp::ListRecursive)
-            .map_or(REQUEST as usize, of),
-        op => Request::decode(op, body)
-            .map(ReadOp::Request)
-            .map_or(REQUEST as usize, of),
+        op => Request::decode(op, body).map_or(REQUEST as usize, of),
     }
 }
 

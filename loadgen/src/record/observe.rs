@@ -8,25 +8,15 @@ use falconer_wire::code::Code;
 use falconer_wire::jute::JuteReader;
 use falconer_wire::path;
 use falconer_wire::request::extension::{ChildFilter, ExtensionRequest};
-use falconer_wire::request::keeper::{LIST_RECURSIVE, ListRecursive, ReadOp};
+use falconer_wire::request::keeper::{ListRecursive, decode_reads};
 use falconer_wire::request::{CreateRequest, Request, opcode};
 use falconer_wire::response::Response;
 
 /// Returns the form and the operations of a request. `None` is one that a trace cannot express.
 pub(super) fn observe_request(opcode: i32, body: &[u8]) -> (Form, Vec<Option<ObservedOp>>) {
     if opcode == opcode::MULTI_READ {
-        let ops = ReadOp::decode_all(body).map(|op| match op.ok()? {
-            ReadOp::Request(request) => observe(&request),
-            ReadOp::ListRecursive(list) => Some(observe_recursive_list(&list)),
-        });
+        let ops = decode_reads(body).map(|op| observe(&op.ok()?));
         return (Form::MultiRead, ops.collect());
-    }
-    if opcode == LIST_RECURSIVE {
-        let list = ListRecursive::decode(&mut JuteReader::new(body)).ok();
-        return (
-            Form::Single,
-            vec![list.as_ref().map(observe_recursive_list)],
-        );
     }
     match Request::decode(opcode, body) {
         Ok(Request::Multi(ops)) => (Form::Multi, ops.iter().map(|op| observe(&op)).collect()),
@@ -107,6 +97,7 @@ fn observe(request: &Request<'_>) -> Option<ObservedOp> {
         }
         Request::GetEphemerals { .. } => TraceOp::new(OpKind::GetEphemerals, path::ROOT),
         Request::WhoAmI => TraceOp::new(OpKind::WhoAmI, path::ROOT),
+        Request::ListRecursive(list) => return Some(observe_recursive_list(list)),
         Request::Extension(extension) => return observe_extension(extension),
         // A replay must not change the ensemble, and its sessions keep their connections.
         Request::Reconfig(_) | Request::SetWatches(_) | Request::SetWatches2(_) => return None,

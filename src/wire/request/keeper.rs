@@ -1,5 +1,4 @@
-//! The reads of ClickHouse Keeper that [`Request`] cannot represent: the recursive list, and
-//! multiReads that may contain one.
+//! The reads that only ClickHouse Keeper has: the recursive list, and multiReads that may contain one.
 
 use super::{MultiOps, Request, is_keeper_read};
 use crate::jute::{JuteReader, Malformed};
@@ -16,7 +15,7 @@ pub struct ListRecursive<'a> {
 }
 
 impl<'a> ListRecursive<'a> {
-    pub fn decode(r: &mut JuteReader<'a>) -> Result<ListRecursive<'a>, Malformed> {
+    pub(super) fn decode(r: &mut JuteReader<'a>) -> Result<ListRecursive<'a>, Malformed> {
         Ok(ListRecursive {
             path: r.required()?,
             paths_max: r.i32()? as u32,
@@ -24,49 +23,22 @@ impl<'a> ListRecursive<'a> {
     }
 }
 
-/// One operation of a multiRead.
-#[derive(Clone, Debug)]
-pub enum ReadOp<'a> {
-    Request(Request<'a>),
-    ListRecursive(ListRecursive<'a>),
+/// Decodes the record of a Keeper client's multiRead. An error is the last item.
+pub fn decode_reads(body: &[u8]) -> impl Iterator<Item = Result<Request<'_>, Malformed>> {
+    let mut reader = Some(JuteReader::new(body));
+    std::iter::from_fn(move || {
+        let op = decode_read(reader.as_mut()?).transpose();
+        reader.take_if(|_| !matches!(op, Some(Ok(_))));
+        op
+    })
 }
 
-impl<'a> ReadOp<'a> {
-    /// Decodes the record of a Keeper client's multiRead. An error is the last item.
-    pub fn decode_all(body: &'a [u8]) -> impl Iterator<Item = Result<ReadOp<'a>, Malformed>> {
-        let mut reader = Some(JuteReader::new(body));
-        std::iter::from_fn(move || {
-            let op = ReadOp::decode(reader.as_mut()?).transpose();
-            reader.take_if(|_| !matches!(op, Some(Ok(_))));
-            op
-        })
-    }
-
-    /// Returns `None` at the end marker.
-    fn decode(r: &mut JuteReader<'a>) -> Result<Option<ReadOp<'a>>, Malformed> {
-        let mut record = *r;
-        match (record.i32()?, record.bool()?, record.i32()?) {
-            (_, true, _) => Ok(None),
-            (LIST_RECURSIVE, ..) => {
-                *r = record;
-                Ok(Some(ReadOp::ListRecursive(ListRecursive::decode(r)?)))
-            }
-            (op, ..) if is_keeper_read(op) => Ok(MultiOps::read_op(r)?.map(ReadOp::Request)),
-            _ => Err(Malformed),
-        }
-    }
-
-    pub fn opcode(&self) -> i32 {
-        match self {
-            ReadOp::Request(request) => request.opcode(),
-            ReadOp::ListRecursive(_) => LIST_RECURSIVE,
-        }
-    }
-
-    pub fn path(&self) -> &str {
-        match self {
-            ReadOp::Request(request) => request.path().unwrap_or_default(),
-            ReadOp::ListRecursive(list) => &list.path,
-        }
+/// Returns `None` at the end marker.
+fn decode_read<'a>(r: &mut JuteReader<'a>) -> Result<Option<Request<'a>>, Malformed> {
+    let mut header = *r;
+    match (header.i32()?, header.bool()?, header.i32()?) {
+        (_, true, _) => Ok(None),
+        (op, ..) if is_keeper_read(op) => MultiOps::read_op(r),
+        _ => Err(Malformed),
     }
 }

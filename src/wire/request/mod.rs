@@ -21,6 +21,7 @@ use crate::jute::{
 };
 use crate::limits::{BULK_NODES_MAX, MULTI_OPS_MAX};
 use extension::ExtensionRequest;
+use keeper::{LIST_RECURSIVE, ListRecursive};
 use std::borrow::Cow;
 
 /// ZooKeeper's `ZooDefs.OpCode`.
@@ -225,6 +226,7 @@ pub enum Request<'a> {
     },
     WhoAmI,
     CloseSession,
+    ListRecursive(ListRecursive<'a>),
     /// A request that is not part of ZooKeeper's protocol.
     Extension(ExtensionRequest<'a>),
 }
@@ -323,19 +325,6 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Like [`Request::decode`], but also accepts getChildren2 in a multiRead. ClickHouse Keeper
-    /// clients send it; ZooKeeper rejects it.
-    pub fn decode_of_keeper(op: i32, body: &'a [u8]) -> Result<Request<'a>, RequestDecodeError> {
-        match op {
-            opcode::MULTI_READ => Ok(Request::MultiRead(MultiOps::read(
-                &mut JuteReader::new(body),
-                is_keeper_read,
-                MULTI_OPS_MAX,
-            )?)),
-            _ => Request::decode(op, body),
-        }
-    }
-
     /// Decodes the requests that are also allowed in a multi or multiRead, and all extensions.
     #[inline(always)]
     fn decode_op(op: i32, r: &mut JuteReader<'a>) -> Result<Option<Request<'a>>, Malformed> {
@@ -365,6 +354,7 @@ impl<'a> Request<'a> {
                 path: r.required()?,
                 watch: r.bool()?,
             },
+            LIST_RECURSIVE => Request::ListRecursive(ListRecursive::decode(r)?),
             _ => return Ok(ExtensionRequest::decode(op, r)?.map(Request::Extension)),
         }))
     }
@@ -414,6 +404,7 @@ impl<'a> Request<'a> {
             Request::AddWatch { .. } => opcode::ADD_WATCH,
             Request::WhoAmI => opcode::WHO_AM_I,
             Request::CloseSession => opcode::CLOSE_SESSION,
+            Request::ListRecursive(_) => LIST_RECURSIVE,
             Request::Extension(extension) => extension.opcode(),
         }
     }
@@ -440,6 +431,7 @@ impl<'a> Request<'a> {
             | Request::RemoveWatches { path, .. }
             | Request::GetAllChildrenNumber { path }
             | Request::AddWatch { path, .. } => path,
+            Request::ListRecursive(list) => &list.path,
             Request::Extension(extension) => extension.path(),
             _ => return None,
         })
@@ -510,6 +502,7 @@ impl<'a> Request<'a> {
             }
             Request::SetWatches(set) => set.encode(out, false),
             Request::SetWatches2(set) => set.encode(out, true),
+            Request::ListRecursive(list) => path_and_i32(out, &list.path, list.paths_max as i32),
             Request::Extension(extension) => extension.encode(out),
         }
     }
@@ -546,7 +539,7 @@ fn is_read(op: i32) -> bool {
 }
 
 fn is_keeper_read(op: i32) -> bool {
-    op == opcode::GET_CHILDREN2 || is_read(op)
+    matches!(op, opcode::GET_CHILDREN2 | LIST_RECURSIVE) || is_read(op)
 }
 
 impl<'a> CreateRequest<'a> {

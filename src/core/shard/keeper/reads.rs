@@ -9,31 +9,13 @@ use crate::shard::read::reads::{
 use crate::tree::NodeRef;
 use crate::watch::WatchKind;
 use falconer_wire::code::Code;
-use falconer_wire::jute::{self, JuteReader};
+use falconer_wire::jute;
 use falconer_wire::limits::MULTI_READ_WATCHES_MAX;
-use falconer_wire::request::keeper::{LIST_RECURSIVE, ListRecursive, ReadOp};
-use falconer_wire::request::opcode;
+use falconer_wire::request::keeper::{ListRecursive, decode_reads};
+use falconer_wire::request::{Request, opcode};
 use falconer_wire::response;
 
 impl ReadContext<'_> {
-    pub(in crate::shard) fn serve_list_recursive(
-        &mut self,
-        xid: i32,
-        body: &[u8],
-        out: &mut Vec<u8>,
-        denied: &mut DeniedReads,
-    ) -> AfterRead {
-        self.respond(xid, out, |reads, out| {
-            let list = ListRecursive::decode(&mut JuteReader::new(body))
-                .map_err(|_| Code::MARSHALLING_ERROR)?;
-            let result = reads.list_recursive(&list, out);
-            if result == Err(Code::NO_AUTH) {
-                denied.push(LIST_RECURSIVE, &list.path);
-            }
-            result
-        })
-    }
-
     /// Sets the watches first, because the results may be left to another thread.
     pub(in crate::shard) fn serve_keeper_multi_read(
         &mut self,
@@ -45,11 +27,11 @@ impl ReadContext<'_> {
     ) -> AfterRead {
         let mut count = 0;
         let mut bytes = 0;
-        for (index, op) in ReadOp::decode_all(body).enumerate() {
+        for (index, op) in decode_reads(body).enumerate() {
             let Some(op) = op.ok().filter(|_| index < keeper.rules.multi_ops_max) else {
                 return self.respond(xid, out, |_, _| Err(Code::MARSHALLING_ERROR));
             };
-            let (more, more_bytes) = watches_of(&op);
+            let (more, more_bytes) = watches_requested(&op);
             count += more;
             bytes += more_bytes;
         }
@@ -64,8 +46,8 @@ impl ReadContext<'_> {
             self.respond(xid, out, |_, _| Err(Code::SYSTEM_ERROR));
             return AfterRead::TooManyWatches(limit);
         }
-        let ops = || ReadOp::decode_all(body).flatten();
-        for op in ops().filter(|op| watches_of(op).0 > 0).take(count) {
+        let ops = || decode_reads(body).flatten();
+        for op in ops().filter(|op| watches_requested(op).0 > 0).take(count) {
             self.set_watch_of(keeper, &op);
         }
         let after = self.respond(xid, out, |reads, out| {
@@ -76,8 +58,8 @@ impl ReadContext<'_> {
     }
 
     /// Sets the watch that the operation would set on its own.
-    fn set_watch_of(&mut self, keeper: &KeeperProfile, op: &ReadOp<'_>) {
-        let path = op.path();
+    fn set_watch_of(&mut self, keeper: &KeeperProfile, op: &Request<'_>) {
+        let path = op.path().unwrap_or_default();
         let kind = match (op.opcode(), self.readable(path)) {
             (opcode::EXISTS | opcode::GET_DATA, Ok(_)) | (opcode::EXISTS, Err(Code::NO_NODE)) => {
                 WatchKind::Data
@@ -174,12 +156,4 @@ struct ListedNode<'a> {
     /// The parent's place in the list, counting from 1. The node that the request names is 0.
     parent: usize,
     path_bytes: usize,
-}
-
-/// Returns the number of watches that the operation asks for, and their size.
-fn watches_of(op: &ReadOp<'_>) -> (usize, usize) {
-    match op {
-        ReadOp::Request(request) => watches_requested(request),
-        ReadOp::ListRecursive(_) => (0, 0),
-    }
 }

@@ -11,7 +11,7 @@ use crate::shard::Shard;
 use crate::shard::connection::conn::{ClientConn, QueuedRequest};
 use crate::shard::context::ShardContext;
 use falconer_wire::code::Code;
-use falconer_wire::request::keeper::ReadOp;
+use falconer_wire::request::keeper::decode_reads;
 use falconer_wire::request::{Request, opcode};
 use falconer_wire::response;
 use falconer_wire::txn::Origin;
@@ -186,16 +186,16 @@ impl ShardContext {
         if self.state.largest_object_bytes() <= LARGE_BYTES {
             return None;
         }
-        let data_bytes = |op: ReadOp<'_>| match op {
-            ReadOp::Request(Request::GetData { path, .. }) => {
+        let data_bytes = |op: Request<'_>| match op {
+            Request::GetData { path, .. } => {
                 self.state.find(&path).map_or(0, |node| node.data_bytes())
             }
             _ => 0,
         };
         let bytes = match op {
-            opcode::GET_DATA => data_bytes(ReadOp::Request(Request::decode(op, body).ok()?)),
+            opcode::GET_DATA => data_bytes(Request::decode(op, body).ok()?),
             opcode::MULTI_READ => {
-                let ops = ReadOp::decode_all(body).flatten();
+                let ops = decode_reads(body).flatten();
                 let bytes: usize = ops.map(data_bytes).sum();
                 bytes.min(self.config.bounds.multi_read_bytes_max())
             }

@@ -9,7 +9,7 @@ use crate::acl::identities::Identities;
 use crate::handoff::message::is_sequenced;
 use crate::tree::path::is_within;
 use falconer_wire::jute::JuteReader;
-use falconer_wire::request::keeper::ReadOp;
+use falconer_wire::request::keeper::decode_reads;
 use falconer_wire::request::{Request, opcode};
 use std::fmt;
 use std::net::IpAddr;
@@ -178,9 +178,9 @@ impl RateLimitState {
 /// Returns whether a request names `root` or a node below it.
 fn names_subtree(op: i32, body: &[u8], root: &str) -> bool {
     match op {
-        opcode::MULTI_READ => ReadOp::decode_all(body)
+        opcode::MULTI_READ => decode_reads(body)
             .flatten()
-            .any(|op| is_within(op.path(), root)),
+            .any(|op| op.path().is_some_and(|path| is_within(path, root))),
         opcode::MULTI => match Request::decode(op, body) {
             Ok(Request::Multi(ops)) => ops
                 .iter()

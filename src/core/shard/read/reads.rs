@@ -19,7 +19,6 @@ use falconer_wire::code::Code;
 use falconer_wire::jute;
 use falconer_wire::limits::SMALL_SHARE;
 use falconer_wire::record::{Acl, Stat, event, xid as xids};
-use falconer_wire::request::keeper::{LIST_RECURSIVE, ReadOp};
 use falconer_wire::request::{Request, RequestDecodeError, WatchList, opcode};
 use falconer_wire::response;
 use falconer_wire::zxid::Zxid;
@@ -178,9 +177,6 @@ impl<'a> ReadContext<'a> {
         }
         let request = match Request::decode_within(op, body, keeper.rules.multi_ops_max) {
             Ok(request) => request,
-            Err(_) if op == LIST_RECURSIVE => {
-                return self.serve_list_recursive(xid, body, out, denied);
-            }
             Err(RequestDecodeError::Unimplemented) => {
                 // As in ZooKeeper, the response carries the placeholder for "no zxid".
                 response::reply(out, xid, Zxid::MAX, Code::UNIMPLEMENTED);
@@ -313,15 +309,14 @@ impl<'a> ReadContext<'a> {
             Request::GetChildren { path, watch } => self.get_children(path, *watch, false, out),
             Request::GetChildren2 { path, watch } => self.get_children(path, *watch, true, out),
             Request::GetAcl { path } => self.get_acl(path, out),
-            Request::MultiRead(ops) => {
-                self.multi_read(keeper, ops.iter().map(ReadOp::Request), out, denied)
-            }
+            Request::MultiRead(ops) => self.multi_read(keeper, ops.iter(), out, denied),
             Request::GetEphemerals { prefix } => self.get_ephemerals(prefix, out),
             Request::GetAllChildrenNumber { path } => self.get_all_children_number(path, out),
             Request::WhoAmI => self.who_am_i(out),
             Request::AddWatch { path, mode } => self.add_watch(path, *mode, out),
             Request::CheckWatches { path, kind } => self.check_watches(path, *kind),
             Request::RemoveWatches { path, kind } => self.remove_watches(path, *kind),
+            Request::ListRecursive(list) => self.list_recursive(list, out),
             Request::Extension(extension) => self.extension(extension, true, out),
             other => unreachable!("{other:?} is not served by a shard"),
         }
@@ -500,14 +495,17 @@ impl<'a> ReadContext<'a> {
     pub(crate) fn multi_read<'r>(
         &mut self,
         keeper: &KeeperProfile,
-        ops: impl Iterator<Item = ReadOp<'r>>,
+        ops: impl Iterator<Item = Request<'r>>,
         out: &mut Vec<u8>,
         denied: &mut DeniedReads,
     ) -> ReadResult {
         let mark = out.len();
         let mut dropped_bytes = 0;
         let bytes_max = self.bounds.multi_read_bytes_max();
-        for (done, op) in (0..).zip(self.state.prefetching(ops, ReadOp::path)) {
+        for (done, op) in (0..).zip(
+            self.state
+                .prefetching(ops, |op| op.path().unwrap_or_default()),
+        ) {
             let start = out.len();
             let kept = start - mark;
             let wasted = self.work(dropped_bytes) - done * cost::REQUEST;
@@ -515,28 +513,20 @@ impl<'a> ReadContext<'a> {
             // never reach.
             let fits = wasted <= bytes_max as u64
                 && (kept <= SMALL_SHARE as usize
-                    || kept + cost::result_bytes(self.state, self.session, &op) <= bytes_max);
+                    || kept + cost::reply_bytes(self.state, self.session, &op) <= bytes_max);
             let kind = match &op {
-                ReadOp::Request(Request::Extension(one)) => result_type_in_multi_read(one),
+                Request::Extension(one) => result_type_in_multi_read(one),
                 _ => op.opcode(),
             };
             response::multi_header(out, kind, false, Code::OK.0);
             let result = match &op {
                 _ if !fits => Err(Code::BAD_ARGUMENTS),
-                ReadOp::Request(Request::GetData { path, .. }) => {
-                    self.get_data(keeper, path, false, out)
-                }
-                ReadOp::Request(Request::GetChildren { path, .. }) => {
-                    self.get_children(path, false, false, out)
-                }
-                ReadOp::Request(Request::GetChildren2 { path, .. }) => {
-                    self.get_children(path, false, true, out)
-                }
-                ReadOp::Request(Request::Exists { path, .. }) => {
-                    self.exists(keeper, path, false, out)
-                }
-                ReadOp::Request(Request::Extension(one)) => self.extension(one, false, out),
-                ReadOp::ListRecursive(list) => self.list_recursive(list, out),
+                Request::GetData { path, .. } => self.get_data(keeper, path, false, out),
+                Request::GetChildren { path, .. } => self.get_children(path, false, false, out),
+                Request::GetChildren2 { path, .. } => self.get_children(path, false, true, out),
+                Request::Exists { path, .. } => self.exists(keeper, path, false, out),
+                Request::Extension(one) => self.extension(one, false, out),
+                Request::ListRecursive(list) => self.list_recursive(list, out),
                 other => {
                     unreachable!("the decoder allows only reads in a multiRead, found {other:?}")
                 }
@@ -546,7 +536,7 @@ impl<'a> ReadContext<'a> {
                 return Err(TOO_LONG);
             }
             if result == Err(Code::NO_AUTH) {
-                denied.push(op.opcode(), op.path());
+                denied.push(op.opcode(), op.path().unwrap_or_default());
             }
             let fits = out.len() - mark <= bytes_max;
             if let Err(code) = result.and(if fits {
