@@ -39,7 +39,7 @@ const COMPONENTS: [(&str, SetUp); 18] = [
     ("turn/100-reads", turns::hundred_reads),
     ("turn/1-write", turns::one_write),
     ("turn/100-writes", turns::hundred_writes),
-    ("turn/figures-for-operators", turns::figures),
+    ("turn/figures-for-operators", turns::stats),
 ];
 
 fn main() {

@@ -12,7 +12,7 @@ fn session() -> Vec<SessionKeys> {
         server,
         cluster: 7,
         has_history: true,
-        incarnation: 9,
+        run_id: 9,
         uses: 1,
         reads: falconer_wire::link_version::CURRENT,
     };

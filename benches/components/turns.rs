@@ -83,11 +83,11 @@ impl IterationBench {
     /// Collects the stats that a shard reports for metrics.
     fn take_stats(&mut self) -> usize {
         let shard = &mut self.server.shards[0];
-        let figures = shard.report();
+        let stats = shard.report();
         let times = shard.meter().times().to_vec();
         let stages = shard.meter().stages().to_vec();
         let (samples, slowest) = shard.take_samples();
-        figures.sent() as usize + times.len() + stages.len() + samples.len() + slowest.len()
+        stats.sent() as usize + times.len() + stages.len() + samples.len() + slowest.len()
     }
 }
 
@@ -122,7 +122,7 @@ pub(crate) fn hundred_writes() -> Work {
     turns(&WRITE, 100)
 }
 
-pub(crate) fn figures() -> Work {
+pub(crate) fn stats() -> Work {
     let mut turns = IterationBench::of(&READ, 1);
     Box::new(move || turns.take_stats())
 }

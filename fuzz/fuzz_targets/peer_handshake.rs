@@ -29,7 +29,7 @@ fuzz_target!(|data: &[u8]| {
         server: 1,
         cluster: 7,
         has_history: true,
-        incarnation: 9,
+        run_id: 9,
         uses: 1,
         reads: falconer_wire::link_version::CURRENT,
     };

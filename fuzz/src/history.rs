@@ -96,11 +96,11 @@ pub fn disk() -> SimDisk {
     let format = FormatOptions {
         cluster: CLUSTER,
         server: 1,
-        incarnation: 77,
+        disk_id: 77,
         segment_bytes: SEGMENT_BYTES,
         member: true,
         after_damage: false,
-        founds: false,
+        bootstraps: false,
     };
     recovery::format(&disk, &format).expect("an empty disk can be formatted");
     let found = recovery::open(&disk).expect("a freshly formatted disk opens");

@@ -121,7 +121,7 @@ fn honest_answers(message: PeerMessage<'_>) -> Vec<Vec<u8>> {
                 round,
                 granted,
                 member,
-                founds: false,
+                bootstraps: false,
                 cluster: CLUSTER,
                 promised: 0,
                 last,
@@ -133,7 +133,7 @@ fn honest_answers(message: PeerMessage<'_>) -> Vec<Vec<u8>> {
                 attempt: 1,
                 granted,
                 member,
-                incarnation: 1,
+                disk_id: 1,
                 promised: epoch,
                 table: vec![last],
             }]

@@ -10,7 +10,6 @@ use crate::acl;
 use crate::tree::{NodeRef, TreeView, path};
 use falconer_wire::batch::Batch;
 use falconer_wire::extension::ExtensionRequest;
-use falconer_wire::jute::JuteReader;
 use falconer_wire::limits::{
     GATHERED_BYTES_MAX, MULTI_READ_BYTES_MAX, PAGE_BYTES_MAX, REMOVE_NODES_MAX, SMALL_SHARE,
 };

@@ -11,7 +11,6 @@ use falconer_core::acl::schemes::AuthSchemes;
 use falconer_core::feed::FeedConfig;
 use falconer_core::log::LogConfig;
 use falconer_core::log::recovery::RecoveredLog;
-use falconer_core::pipeline::ApplyStageOptions;
 use falconer_core::prepare::PrepareConfig;
 use falconer_core::sequencer::{LocalSessionConfig, MembersConfig, ReapConfig, SequencerConfig};
 use falconer_core::shard::ShardConfig;

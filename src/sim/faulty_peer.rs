@@ -271,7 +271,7 @@ impl FaultyPeer<'_, '_> {
             9 if self.one_in(2) => Op::MembersSettled,
             9 => Op::Admit {
                 server: self.one_of(&[0, 2, u16::MAX]),
-                incarnation: [1; 16],
+                disk_id: [1; 16],
             },
             10..=13 => Op::Multi((0..self.below(6)).map(|_| self.change()).collect()),
             _ => Op::Change(self.change()),
@@ -324,7 +324,7 @@ impl FaultyPeer<'_, '_> {
                 round: self.number(),
                 granted,
                 member,
-                founds: member,
+                bootstraps: member,
                 cluster,
                 promised: epoch,
                 last: self.position(),
@@ -339,7 +339,7 @@ impl FaultyPeer<'_, '_> {
                 ][self.below(5)];
                 PeerMessage::NewEpoch {
                     epoch,
-                    term: kind,
+                    kind,
                     cluster,
                     last: self.position(),
                     members: Zxid::ZERO,
@@ -354,7 +354,7 @@ impl FaultyPeer<'_, '_> {
                     attempt,
                     granted,
                     member,
-                    incarnation: 1,
+                    disk_id: 1,
                     promised,
                     table: self.table(),
                 }
@@ -431,23 +431,23 @@ impl FaultyPeer<'_, '_> {
                     code,
                 }
             }
-            17 if self.one_in(2) => PeerMessage::Seen {
+            17 if self.one_in(2) => PeerMessage::Watermarks {
                 disks: vec![AckWatermark {
                     server: self.below(5) as u16,
-                    incarnation: 1,
+                    disk_id: 1,
                     zxid: Zxid(self.number()),
                 }],
             },
-            17 if self.one_in(2) => PeerMessage::Counts { epoch },
-            17 if self.one_in(2) => PeerMessage::Feeds { epoch, on: granted },
-            17 => PeerMessage::FedBy {
+            17 if self.one_in(2) => PeerMessage::Admitted { epoch },
+            17 if self.one_in(2) => PeerMessage::RelayOffer { epoch, on: granted },
+            17 => PeerMessage::RelayedBy {
                 epoch,
                 source: self.below(5) as u16,
                 member,
-                incarnation: 1,
+                disk_id: 1,
             },
             _ if self.one_in(2) => PeerMessage::StepDown {
-                heir: self.below(4) as u16,
+                successor: self.below(4) as u16,
             },
             // A malformed request.
             _ => PeerMessage::Forward {

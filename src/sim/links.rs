@@ -149,7 +149,7 @@ impl SimPeerLinks {
     }
 
     pub(crate) fn note_watermarks(&mut self, message: &PeerMessage<'_>) {
-        let PeerMessage::Seen { disks } = message else {
+        let PeerMessage::Watermarks { disks } = message else {
             return;
         };
         for disk in disks {

@@ -391,7 +391,7 @@ impl Recipes {
     }
 
     /// Returns the numbers of lock acquisitions, items taken and increments.
-    pub fn figures(&self) -> (u64, u64, u64) {
+    pub fn stats(&self) -> (u64, u64, u64) {
         (self.held, self.taken.len() as u64, self.added)
     }
 

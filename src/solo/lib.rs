@@ -319,12 +319,12 @@ impl SoloServer {
             self.submitted
                 .add(self.shards.len() - 1, learners.submits());
         }
-        self.turn();
+        self.run_iteration();
     }
 
     /// Runs a pipeline iteration, and another whenever the `TreeState` returns from a background
     /// task.
-    fn turn(&mut self) {
+    fn run_iteration(&mut self) {
         loop {
             self.pipeline
                 .run_iteration(&mut self.submitted.inputs(), self.now);
@@ -342,7 +342,7 @@ impl SoloServer {
         while let Some(op) = self.write.take() {
             self.pipeline.on_log_written(op, Ok(()), self.now);
             self.execute_effects();
-            self.turn();
+            self.run_iteration();
         }
         had_write
     }
@@ -446,7 +446,7 @@ impl SoloServer {
             shard.tick();
         }
         if let Some(learners) = &mut self.learners {
-            learners.begin_turn(self.now.ms);
+            learners.begin_iteration(self.now.ms);
             learners.tick();
         }
     }

@@ -90,7 +90,7 @@ mod tests {
             Op::NewEpoch { leader: 7 },
             Op::Admit {
                 server: 8,
-                incarnation: [9; 16],
+                disk_id: [9; 16],
             },
             Op::Members {
                 text: "server.1=a:1:2",

@@ -119,10 +119,10 @@ pub enum Op<'a> {
     NewEpoch {
         leader: u16,
     },
-    /// Readmits a server as a voter, only with the disk id `incarnation`.
+    /// Readmits a server as a voter, only with the disk id `disk_id`.
     Admit {
         server: u16,
-        incarnation: [u8; 16],
+        disk_id: [u8; 16],
     },
     /// Sets the membership to `text`, the content of `/zookeeper/config`. Alone in its batch.
     Members {

@@ -174,7 +174,7 @@ impl ZkLearners {
 
     // ---- event loop
 
-    pub fn begin_turn(&mut self, now_ms: u64) {
+    pub fn begin_iteration(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
     }
 

@@ -5,7 +5,6 @@
 
 use crate::trace::{Extension, Form, ObservedOp, OpKind, TraceOp};
 use falconer_wire::code::Code;
-use falconer_wire::jute::JuteReader;
 use falconer_wire::path;
 use falconer_wire::request::extension::{ChildFilter, ExtensionRequest};
 use falconer_wire::request::keeper::{ListRecursive, decode_reads};

@@ -146,7 +146,7 @@ fn superblock(file: &Path, to: &mut ChangePrinter) -> Result<(), CliError> {
         &[
             ("server", found.server.into()),
             ("cluster", hex(found.cluster).into()),
-            ("incarnation", hex(found.incarnation).into()),
+            ("incarnation", hex(found.disk_id).into()),
             ("sequence", found.sequence.into()),
             ("starts", found.boot.into()),
             ("promised_epoch", found.promised_epoch.into()),

@@ -33,7 +33,7 @@ pub(crate) fn prepare(disk: &FileDisk) -> Result<(), RecoveryError> {
 
 pub(crate) fn local_options() -> Result<LocalOptions, getrandom::Error> {
     Ok(LocalOptions {
-        incarnation: random()?,
+        disk_id: random()?,
         segment_bytes: SEGMENT_BYTES as u64,
         hash_seed: hash_seed(),
     })

@@ -18,7 +18,7 @@ use falconer_wire::limits::BLOCK_BYTES;
 pub struct FormatOptions {
     pub cluster: u128,
     pub server: u64,
-    pub incarnation: u128,
+    pub disk_id: u128,
     /// Segment size: a multiple of the block size and at least [`SEGMENT_BYTES_MIN`]. A server
     /// needs at least `segment::SEGMENT_BYTES_SERVING_MIN`, so that the largest transaction fits.
     pub segment_bytes: u64,
@@ -28,7 +28,7 @@ pub struct FormatOptions {
     /// True if the directory replaces a corrupt one. See `Superblock::after_damage`.
     pub after_damage: bool,
     /// See `Superblock::founds`.
-    pub founds: bool,
+    pub bootstraps: bool,
 }
 
 /// Formats an empty data directory. Fails if it already contains data.
@@ -102,13 +102,13 @@ pub(super) fn finish<D: Disk>(
         parent: 0,
         cluster: format.cluster,
         server: format.server,
-        incarnation: format.incarnation,
+        disk_id: format.disk_id,
         promised_epoch: epoch,
         promised_to: 0,
         member: format.member,
         version: data_format::FIRST,
         after_damage: format.after_damage,
-        founds: format.founds,
+        bootstraps: format.bootstraps,
         // A nonzero floor records that the snapshot is valid without the log that led up to it.
         log_floor: u64::from(snapshot.is_some()),
         boot: 0,

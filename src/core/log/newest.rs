@@ -48,7 +48,7 @@ fn record(superblock: &Superblock, generation: u64) -> AlignedBuf {
     let mut block = AlignedBuf::with_capacity(BLOCK_BYTES);
     block[0..4].copy_from_slice(b"FNEW");
     block[4..8].copy_from_slice(&superblock.boot.to_le_bytes());
-    block[8..24].copy_from_slice(&superblock.incarnation.to_le_bytes());
+    block[8..24].copy_from_slice(&superblock.disk_id.to_le_bytes());
     block[GENERATION].copy_from_slice(&generation.to_le_bytes());
     let checksum = xxh3_64(&block[..32]);
     block[32..40].copy_from_slice(&checksum.to_le_bytes());

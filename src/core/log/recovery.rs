@@ -85,7 +85,7 @@ pub struct RecoveredLog {
     /// Snapshot files newer than `snapshot`, which are to be removed.
     pub(super) garbage: Vec<Zxid>,
     /// A corrupt range that peers must repair before any history is loaded. See [`super::repair`].
-    pub hole: Option<CorruptRange>,
+    pub corrupt_range: Option<CorruptRange>,
     pub(super) spare: usize,
 }
 
@@ -98,13 +98,13 @@ impl RecoveredLog {
             parent: 0,
             cluster,
             server: u64::from(server),
-            incarnation: cluster,
+            disk_id: cluster,
             promised_epoch: tail.zxid.epoch(),
             promised_to: 0,
             member: true,
             version: data_format::FIRST,
             after_damage: false,
-            founds: false,
+            bootstraps: false,
             log_floor: 0,
             boot: 1,
             segment_bytes: SEGMENT_BYTES_SERVING_MIN,
@@ -135,7 +135,7 @@ impl RecoveredLog {
             since: LogGrowth::default(),
             snapshots: Vec::new(),
             garbage: Vec::new(),
-            hole: None,
+            corrupt_range: None,
             spare: 0,
         }
     }
@@ -150,7 +150,7 @@ impl RecoveredLog {
     /// was replaced and the boot counter restarted.
     pub fn run(&self) -> u32 {
         let mut bytes = [0; 20];
-        bytes[..16].copy_from_slice(&self.superblock.incarnation.to_le_bytes());
+        bytes[..16].copy_from_slice(&self.superblock.disk_id.to_le_bytes());
         bytes[16..].copy_from_slice(&self.superblock.boot.to_le_bytes());
         if falconer_wire::mutant!(RunsShareName) {
             self.superblock.boot
@@ -205,9 +205,9 @@ impl RecoveredLog {
             ..self.superblock.successor()
         };
         // Nothing is known about the history until a corrupt range is repaired.
-        if self.hole.is_none() {
+        if self.corrupt_range.is_none() {
             next.snapshot = self.snapshot;
-            next.founds |= is_new && self.is_empty() && !next.after_damage;
+            next.bootstraps |= is_new && self.is_empty() && !next.after_damage;
         }
         self.superblock = next;
         self
@@ -452,7 +452,7 @@ pub(super) fn inspect_slots<D: Disk>(
             .copied()
             .filter(|zxid| *zxid > floor.zxid)
             .collect(),
-        hole: None,
+        corrupt_range: None,
         spare,
     })
 }

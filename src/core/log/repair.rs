@@ -115,7 +115,7 @@ fn scan_for_repair<D: Disk>(
         slots: slots.count,
         generation: slots.generation,
         spare,
-        hole: Some(range),
+        corrupt_range: Some(range),
         ..RecoveredLog::nothing(
             superblock.cluster,
             superblock.server as u16,

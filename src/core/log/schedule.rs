@@ -220,7 +220,7 @@ mod tests {
     #[test]
     fn an_explicit_limit_applies_to_a_tree_of_any_size() {
         let mut schedule = schedule(1);
-        schedule.limit_payload(100 << 20);
+        schedule.config.payload_bytes_max = 100 << 20;
         schedule.on_started(0);
         schedule.on_finished(5000);
         assert_eq!(

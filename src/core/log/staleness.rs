@@ -25,7 +25,7 @@ impl RecoveredLog {
         let watermarks = superblock
             .seen
             .iter()
-            .filter(|seen| seen.incarnation == superblock.incarnation)
+            .filter(|seen| seen.disk_id == superblock.disk_id)
             .map(|seen| seen.zxid);
         // With peers, a snapshot may be ahead of the log: it comes from the leader, or the other
         // servers committed its last batches.
@@ -37,6 +37,6 @@ impl RecoveredLog {
         watermarks
             .chain(self.garbage.iter().copied().filter(is_proof))
             .max()
-            .filter(|zxid| self.hole.is_none() && *zxid > self.tail.zxid)
+            .filter(|zxid| self.corrupt_range.is_none() && *zxid > self.tail.zxid)
     }
 }

@@ -8,10 +8,10 @@
 //! ```text
 //!   0 magic u64   8 version u32  12 zero u32   16 checksum u128 over the first 512 bytes with this field zero
 //!  32 parent u128 (checksum of the sequence before)   48 sequence u64   56 cluster u128   72 server u64
-//!  80 incarnation u128   96 promised epoch u32   100 boot u32   104 segment bytes u64   112 slots u32
+//!  80 disk id u128       96 promised epoch u32   100 boot u32   104 segment bytes u64   112 slots u32
 //! 116 has snapshot u32   120 snapshot zxid u64   128 chain u128   144 length u64   152 digest u128
 //! 168 promised to u64    176 log floor u64       184 member u32          188 after damage u32
-//! 192 founds u32          196 seen, 12 times: server u16, incarnation u128, zxid u64
+//! 192 bootstraps u32      196 seen, 12 times: server u16, disk id u128, zxid u64
 //! ```
 //! All fields are in the first 512 bytes, which disks write atomically. After a torn write a copy
 //! is old, new or permanently invalid, and a later torn write cannot complete an abandoned one.
@@ -59,7 +59,7 @@ pub struct EpochPromise {
 pub struct AckWatermark {
     /// The server that owns the disk.
     pub server: u16,
-    pub incarnation: u128,
+    pub disk_id: u128,
     pub zxid: Zxid,
 }
 
@@ -87,7 +87,7 @@ pub struct Superblock {
     pub server: u64,
     /// The disk id. Formatting generates a new one, so a wiped server is not mistaken for the one
     /// that made earlier promises.
-    pub incarnation: u128,
+    pub disk_id: u128,
     pub promised_epoch: u32,
     /// The server that the epoch was promised to.
     pub promised_to: u64,
@@ -99,7 +99,7 @@ pub struct Superblock {
     /// directory is empty.
     pub after_damage: bool,
     /// True if an operator asked to bootstrap a new ensemble. Ignored once there is a history.
-    pub founds: bool,
+    pub bootstraps: bool,
     /// Segments with a lower generation are invalid, because a snapshot replaced their history.
     pub log_floor: u64,
     /// Number of startups.
@@ -147,7 +147,7 @@ impl Superblock {
         out[48..56].copy_from_slice(&self.sequence.to_le_bytes());
         out[56..72].copy_from_slice(&self.cluster.to_le_bytes());
         out[72..80].copy_from_slice(&self.server.to_le_bytes());
-        out[80..96].copy_from_slice(&self.incarnation.to_le_bytes());
+        out[80..96].copy_from_slice(&self.disk_id.to_le_bytes());
         out[96..100].copy_from_slice(&self.promised_epoch.to_le_bytes());
         out[100..104].copy_from_slice(&self.boot.to_le_bytes());
         out[104..112].copy_from_slice(&self.segment_bytes.to_le_bytes());
@@ -163,14 +163,14 @@ impl Superblock {
         out[176..184].copy_from_slice(&self.log_floor.to_le_bytes());
         out[184..188].copy_from_slice(&u32::from(self.member).to_le_bytes());
         out[188..192].copy_from_slice(&u32::from(self.after_damage).to_le_bytes());
-        out[192..196].copy_from_slice(&u32::from(self.founds).to_le_bytes());
+        out[192..196].copy_from_slice(&u32::from(self.bootstraps).to_le_bytes());
         for (seen, out) in self
             .seen
             .iter()
             .zip(out[SEEN_AT..].chunks_exact_mut(SEEN_BYTES))
         {
             out[0..2].copy_from_slice(&seen.server.to_le_bytes());
-            out[2..18].copy_from_slice(&seen.incarnation.to_le_bytes());
+            out[2..18].copy_from_slice(&seen.disk_id.to_le_bytes());
             out[18..26].copy_from_slice(&seen.zxid.0.to_le_bytes());
         }
         let sum = checksum(out);
@@ -202,7 +202,7 @@ impl Superblock {
             let zxid = Zxid(u64::from_le_bytes(get(block, at + 18)));
             AckWatermark {
                 server: u16::from_le_bytes(get(block, at)),
-                incarnation: disk_id,
+                disk_id,
                 zxid,
             }
         };
@@ -211,13 +211,13 @@ impl Superblock {
             parent: u128::from_le_bytes(get(block, 32)),
             cluster: u128::from_le_bytes(get(block, 56)),
             server: u64::from_le_bytes(get(block, 72)),
-            incarnation: u128::from_le_bytes(get(block, 80)),
+            disk_id: u128::from_le_bytes(get(block, 80)),
             promised_epoch: u32::from_le_bytes(get(block, 96)),
             promised_to: u64::from_le_bytes(get(block, 168)),
             member: u32::from_le_bytes(get(block, 184)) != 0,
             version,
             after_damage: u32::from_le_bytes(get(block, 188)) != 0,
-            founds: u32::from_le_bytes(get(block, 192)) != 0,
+            bootstraps: u32::from_le_bytes(get(block, 192)) != 0,
             log_floor: u64::from_le_bytes(get(block, 176)),
             boot: u32::from_le_bytes(get(block, 100)),
             segment_bytes: u64::from_le_bytes(get(block, 104)),
@@ -273,16 +273,17 @@ impl Superblock {
     pub fn has_seen_peers(&self) -> bool {
         self.seen
             .iter()
-            .any(|seen| seen.is_used() && seen.incarnation != self.incarnation)
+            .any(|seen| seen.is_used() && seen.disk_id != self.disk_id)
     }
 
     /// Returns the id that the directory is bound to, if any. [`Superblock::server`] is 0 both for
     /// member 0 and for a server that began standalone without an id. Once such a server has peers,
     /// its own watermark tells its id.
     pub fn bound_id(&self) -> Option<u64> {
-        let own = self.seen.iter().find(|seen| {
-            seen.is_used() && seen.incarnation == self.incarnation && self.has_seen_peers()
-        });
+        let own = self
+            .seen
+            .iter()
+            .find(|seen| seen.is_used() && seen.disk_id == self.disk_id && self.has_seen_peers());
         if self.server > 0 {
             Some(self.server)
         } else {
@@ -396,13 +397,13 @@ mod tests {
             parent: 0,
             cluster: 11,
             server: 2,
-            incarnation: 3,
+            disk_id: 3,
             promised_epoch: 4,
             promised_to: 12,
             member: true,
             version: 2,
             after_damage: true,
-            founds: true,
+            bootstraps: true,
             log_floor: 13,
             boot: 5,
             segment_bytes: 6,
@@ -417,7 +418,7 @@ mod tests {
             }),
             seen: std::array::from_fn(|n| AckWatermark {
                 server: 14 * u16::from(n == 0),
-                incarnation: 15 * u128::from(n == 0),
+                disk_id: 15 * u128::from(n == 0),
                 zxid: Zxid::ZERO,
             }),
         }

@@ -5,7 +5,7 @@
 //! ```text
 //! dialler ── Hello ──> listener ── Hello ──> dialler ── Proof ──> listener ── Proof ──> dialler
 //!
-//! Hello 80    "FLNK" | reads u16 | uses u16 | flags u16 | from u16 | to u16 | 0 u16 | cluster u128 | incarnation u128 | nonce 32
+//! Hello 80    "FLNK" | reads u16 | uses u16 | flags u16 | from u16 | to u16 | 0 u16 | cluster u128 | run id u128 | nonce 32
 //! Proof 68    "FPRF" | MAC 32 | MAC 32 with the old secret, or the first MAC repeated
 //! Refusal 8   "FREF" | code u16 | 0 u16; may replace any other message and ends the connection
 //! ```
@@ -49,7 +49,7 @@ pub struct PeerHello {
     /// True if it holds data. Otherwise `cluster` is not compared.
     pub has_history: bool,
     /// Random, and different after every restart.
-    pub incarnation: u128,
+    pub run_id: u128,
     /// The [data format](falconer_wire::data_format) that it believes its ensemble uses.
     pub uses: u16,
     /// Its [`link_version`], which also says which data formats it reads.
@@ -119,7 +119,7 @@ fn hello(
         bytes[4 + 2 * at..6 + 2 * at].copy_from_slice(&field.to_le_bytes());
     }
     bytes[16..32].copy_from_slice(&me.cluster.to_le_bytes());
-    bytes[32..48].copy_from_slice(&me.incarnation.to_le_bytes());
+    bytes[32..48].copy_from_slice(&me.run_id.to_le_bytes());
     bytes[48..80].copy_from_slice(nonce);
     bytes
 }
@@ -376,7 +376,7 @@ impl PeerHandshake {
             server,
             cluster,
             has_history,
-            incarnation: run_id,
+            run_id,
             uses,
             reads,
         };

@@ -308,7 +308,7 @@ mod tests {
         let mut receiver = Reassembly::default();
         let large = bulk(300_000);
         let small = bulk(10);
-        let ordered = EncodedPeerMessage::new(&PeerMessage::StepDown { heir: 0 });
+        let ordered = EncodedPeerMessage::new(&PeerMessage::StepDown { successor: 0 });
         queue.push(large.clone());
         assert!(send(&mut queue, &mut receiver).is_empty());
         for message in [&small, &heartbeat(1), &ordered, &bulk(11), &heartbeat(2)] {

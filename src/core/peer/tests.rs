@@ -15,7 +15,7 @@ fn us(server: u16) -> PeerHello {
         server,
         cluster: CLUSTER,
         has_history: true,
-        incarnation: 100 + u128::from(server),
+        run_id: 100 + u128::from(server),
         uses: 1,
         reads: link_version::CURRENT,
     }

@@ -50,7 +50,7 @@ pub struct NewDataDir {
 #[derive(Clone, Copy)]
 pub struct LocalOptions {
     /// The disk id. It must be random.
-    pub incarnation: u128,
+    pub disk_id: u128,
     /// The size that was passed to [`crate::log::recovery::prepare`].
     pub segment_bytes: u64,
     /// See [`TreeState::with_seed`].
@@ -96,18 +96,18 @@ impl NewDataDir {
             epoch,
         } = *self;
         let LocalOptions {
-            incarnation,
+            disk_id,
             segment_bytes,
             hash_seed,
         } = local;
         let format = FormatOptions {
             cluster,
             server,
-            incarnation,
+            disk_id,
             segment_bytes,
             member: true,
             after_damage: false,
-            founds: false,
+            bootstraps: false,
         };
         let mut file = SnapshotFile::create(disk, cluster, position)?;
         write(&mut file)?;

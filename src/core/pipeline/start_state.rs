@@ -19,10 +19,10 @@ pub fn read_start_state(
         committed: recovered.committed,
         pending: pending.into_iter().map(Arc::new).collect(),
         snapshot: recovered.snapshot,
-        incarnation: recovered.superblock.incarnation,
+        disk_id: recovered.superblock.disk_id,
         after_damage: recovered.superblock.after_damage,
-        founds: recovered.superblock.founds,
-        hole: recovered.hole.clone(),
+        bootstraps: recovered.superblock.bootstraps,
+        corrupt_range: recovered.corrupt_range.clone(),
         seen: recovered.superblock.seen.to_vec(),
     })
 }

@@ -37,7 +37,7 @@ pub enum ShardAction {
 #[derive(Default)]
 pub(super) struct ActionQueue {
     actions: VecDeque<ShardAction>,
-    /// Connections with only watch events or backlog to send. Each has `hears_later` set and is
+    /// Connections with only watch events or backlog to send. Each has `defers_flush` set and is
     /// listed once.
     event_flushes: VecDeque<ConnId>,
     /// The part of `EVENT_FLUSHES_PER_ITERATION` that is spent.
@@ -58,7 +58,7 @@ impl ActionQueue {
         if conn.backlog.is_empty() && conn.event_bytes < conn.output.len() {
             conn.flush_queued = true;
             self.push(ShardAction::Flush(conn.id));
-        } else if !std::mem::replace(&mut conn.hears_later, true) {
+        } else if !std::mem::replace(&mut conn.defers_flush, true) {
             self.event_flushes.push_back(conn.id);
         }
     }
@@ -76,7 +76,7 @@ impl ActionQueue {
             let Some(conn) = conns.get_mut(id) else {
                 continue;
             };
-            conn.hears_later = false;
+            conn.defers_flush = false;
             // The events may already have been sent with a response.
             if conn.wants_flush() {
                 self.event_flushes_done +=

@@ -16,7 +16,7 @@ use super::read::reads::{ReadCache, ReadContext};
 use super::session::lease::{LeaseVerdict, ShardLease};
 use super::session::session_table::SessionTable;
 use super::write::submits::SubmitQueue;
-use super::{ShardAction, ShardConfig, SharedBudgets};
+use super::{ShardAction, ShardConfig};
 use crate::acl::identities::Identities;
 use crate::conn_id::ConnId;
 use crate::cost;
@@ -236,7 +236,7 @@ impl ShardContext {
                 opcode,
                 at_us: conn.held_back_us.unwrap_or(self.now_us),
                 echo_bytes: echo.len(),
-                price: total_cost,
+                cost: total_cost,
                 changes_before,
             },
             echo,

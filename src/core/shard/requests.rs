@@ -137,7 +137,7 @@ impl Shard {
     fn execute(&mut self, conn: &mut ClientConn, bytes: &[u8]) -> usize {
         let mut used = 0;
         let mut prefetched = 0;
-        let before = conn.figures.received;
+        let before = conn.stats.received;
         self.cx.actions.attach_output(conn);
         if !self.delivery.try_catch_up(&mut self.cx, conn) {
             return 0;
@@ -176,7 +176,7 @@ impl Shard {
                 InputFrame::Partial => break,
                 InputFrame::FourLetter(command, argument) => {
                     conn.phase = ConnPhase::FourLetter;
-                    conn.figures.received += 1;
+                    conn.stats.received += 1;
                     used += 4;
                     self.cx.actions.push(ShardAction::FourLetter(
                         conn.id,
@@ -189,7 +189,7 @@ impl Shard {
         }
         self.cx
             .metrics
-            .on_received(conn.figures.received - before, used);
+            .on_received(conn.stats.received - before, used);
         if matches!(conn.phase, ConnPhase::Closing | ConnPhase::FourLetter) {
             bytes.len()
         } else {

@@ -26,11 +26,11 @@ pub const SEGMENT_BYTES: u64 = 16 * BLOCK_BYTES as u64;
 pub const FORMAT: FormatOptions = FormatOptions {
     cluster: CLUSTER,
     server: 1,
-    incarnation: 77,
+    disk_id: 77,
     segment_bytes: SEGMENT_BYTES,
     member: true,
     after_damage: false,
-    founds: false,
+    bootstraps: false,
 };
 
 pub const CONFIG: LogConfig = LogConfig {

@@ -439,12 +439,10 @@ impl<'t> TxnApplier<'_, '_, 't> {
                 let result = self.state.take_on(made, self.zxid);
                 self.result(|_| result);
             }
-            ArchivedOp::Admit {
-                server,
-                incarnation: disk_id,
-            } => self
-                .state
-                .admit(server.to_native(), u128::from_le_bytes(*disk_id), self.zxid),
+            ArchivedOp::Admit { server, disk_id } => {
+                self.state
+                    .admit(server.to_native(), u128::from_le_bytes(*disk_id), self.zxid)
+            }
             ArchivedOp::NewEpoch { .. }
             | ArchivedOp::MembersSettled
             | ArchivedOp::Identify { .. } => {}

@@ -98,14 +98,14 @@ pub struct ZabStartState {
     /// The newest usable snapshot.
     pub snapshot: Option<SnapshotPointer>,
     /// The disk id. A replacement disk has a different one and none of this disk's promises.
-    pub incarnation: u128,
+    pub disk_id: u128,
     /// The disk replaces a corrupt one, so a history exists even if the log is empty.
     pub after_damage: bool,
     /// An operator has declared the ensemble new, so a majority may bootstrap it.
-    pub founds: bool,
+    pub bootstraps: bool,
     /// A corrupt range, recorded before the last shutdown. It must be repaired before the server
     /// reports its log to a peer.
-    pub hole: Option<CorruptRange>,
+    pub corrupt_range: Option<CorruptRange>,
     /// The persisted acknowledgement watermarks.
     pub seen: Vec<AckWatermark>,
 }
@@ -125,7 +125,7 @@ impl ZabStartState {
         let disk_id = cluster;
         let after_damage = false;
         let bootstraps = false;
-        let hole = None;
+        let corrupt_range = None;
         let seen = Vec::new();
         ZabStartState {
             promise,
@@ -133,10 +133,10 @@ impl ZabStartState {
             committed: Zxid::ZERO,
             pending,
             snapshot: None,
-            incarnation: disk_id,
+            disk_id,
             after_damage,
-            founds: bootstraps,
-            hole,
+            bootstraps,
+            corrupt_range,
             seen,
         }
     }

@@ -101,7 +101,7 @@ pub enum ZabEffect {
     Find { peer: u16, missing: MissingBatch },
     /// Write these batches over the corrupt range, then restart.
     Fill {
-        hole: CorruptRange,
+        corrupt_range: CorruptRange,
         batches: Vec<Batch>,
     },
     /// Notify the sequencer of a [`RoleChange`].
@@ -144,7 +144,7 @@ pub struct Zab {
 
 impl Zab {
     pub fn new(config: ZabConfig, mut start: ZabStartState, now_ms: u64) -> Zab {
-        let role = match start.hole.take() {
+        let role = match start.corrupt_range.take() {
             Some(range) => ZabRole::Repairing(Box::new(LogRepair::new(range, now_ms))),
             None => ZabRole::Looking(LookingState::new(now_ms, None)),
         };
@@ -304,7 +304,7 @@ impl Zab {
         cx.note_reported_log(peer, &message);
         role.note_sign_of_life(cx, peer, &message);
         match message {
-            PeerMessage::Lacks(missing) => cx.on_repair_request(peer, missing),
+            PeerMessage::RepairRequest(missing) => cx.on_repair_request(peer, missing),
             // A server under repair behaves as if it were down.
             message if role.repair().is_some() && !mutant!(DamagedLogVotes) => {
                 role.on_message(cx, peer, message)
@@ -326,7 +326,7 @@ impl Zab {
                 round,
                 granted,
                 member,
-                founds: bootstraps,
+                bootstraps,
                 cluster,
                 promised,
                 last,
@@ -347,7 +347,7 @@ impl Zab {
             }
             PeerMessage::NewEpoch {
                 epoch,
-                term: kind,
+                kind,
                 cluster,
                 last,
                 members,
@@ -371,7 +371,7 @@ impl Zab {
                 attempt,
                 granted: true,
                 member,
-                incarnation: disk_id,
+                disk_id,
                 table,
                 ..
             } => {
@@ -387,11 +387,11 @@ impl Zab {
                     },
                 );
             }
-            PeerMessage::Feeds { epoch, on } => {
+            PeerMessage::RelayOffer { epoch, on } => {
                 cx.relays.on_offer(peer, epoch, on);
                 role.on_message(cx, peer, message);
             }
-            PeerMessage::Seen { disks } => {
+            PeerMessage::Watermarks { disks } => {
                 cx.on_watermarks(
                     peer,
                     &disks,

@@ -24,7 +24,7 @@ impl Zab {
     }
 
     /// Returns this server's disk id.
-    pub fn incarnation(&self) -> u128 {
+    pub fn disk_id(&self) -> u128 {
         self.cx.disk.id()
     }
 

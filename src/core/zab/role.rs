@@ -292,7 +292,7 @@ impl ZabRole {
             // Include followers that have not seen the last renewal yet.
             cx.outbox.broadcast(
                 &PeerMessage::StepDown {
-                    heir: encode_optional_id(successor),
+                    successor: encode_optional_id(successor),
                 },
                 |_| true,
             );

@@ -100,7 +100,7 @@ fn connection_stats(
     conn: &ClientConn,
     now: ClockReading,
 ) -> ConnectionStats {
-    let stats = &conn.figures;
+    let stats = &conn.stats;
     let has_responded = stats.answers.count() > 0;
     let session = (conn.phase == ConnPhase::Open).then(|| SessionStats {
         id: conn.session,

@@ -122,7 +122,7 @@ pub(super) fn recover(
             "{problem}: the data directory is an old copy; recovering the newer writes from the log"
         );
     }
-    if is_new && found.hole.is_none() && !found.is_empty() {
+    if is_new && found.corrupt_range.is_none() && !found.is_empty() {
         tracing::warn!("ignoring bootstrap request: data directory is not empty");
     }
     let mut recovered = found.next_run(is_new);
@@ -138,14 +138,14 @@ pub(super) fn recover(
 /// Makes the first writes of this run, and reports the faults that recovery found.
 pub(super) fn begin_run(disk: &FileDisk, recovered: &RecoveredLog) -> Result<(), StartError> {
     recovered.begin_run(disk)?;
-    if recovered.hole.is_none() {
+    if recovered.corrupt_range.is_none() {
         disk.remove_acknowledged_records();
     }
     disk.watch_for_deletions(recovered)?;
     disk.forget_new()?;
-    if let Some(hole) = &recovered.hole {
+    if let Some(corrupt_range) = &recovered.corrupt_range {
         tracing::error!(
-            error = %hole,
+            error = %corrupt_range,
             "log is corrupt; requesting a repair from the other servers"
         );
     }
@@ -215,18 +215,18 @@ fn format_as(
     disk: &FileDisk,
     config: &Settings,
     after_damage: bool,
-    founds: bool,
+    bootstraps: bool,
 ) -> Result<RecoveredLog, StartError> {
     let format = FormatOptions {
         cluster: random()?,
         server: u64::from(config.server.id),
-        incarnation: random()?,
+        disk_id: random()?,
         segment_bytes: SEGMENT_BYTES as u64,
         // In an ensemble a new directory does not vote yet: an earlier disk with this server id may
         // have made promises.
         member: config.ensemble.is_none(),
         after_damage,
-        founds,
+        bootstraps,
     };
     recovery::format(disk, &format)?;
     Ok(recovery::sync_and_inspect(disk, || None)?.next_run(false))

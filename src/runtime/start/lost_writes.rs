@@ -26,8 +26,8 @@ impl LostWrites {
     pub(super) fn of(disk: &FileDisk, found: &RecoveredLog) -> Option<LostWrites> {
         // The end of a corrupt log is unknown until peers have repaired it.
         let is_ahead = |record: &AcknowledgedRecord| {
-            found.hole.is_none()
-                && record.incarnation == found.superblock.incarnation
+            found.corrupt_range.is_none()
+                && record.disk_id == found.superblock.disk_id
                 && record.zxid > found.tail.zxid
         };
         let recorded = disk.acknowledged_records().into_iter().find(is_ahead);

@@ -169,7 +169,7 @@ pub fn serve(mut config: Settings, options: ServeOptions<'_>) -> Result<(), Star
     let membership_file = MembershipFile::of(&config);
     if let Some(file) = membership_file
         .as_ref()
-        .filter(|_| recovered.is_empty() && !recovered.superblock.founds)
+        .filter(|_| recovered.is_empty() && !recovered.superblock.bootstraps)
         && let Some(saved) = file.load()?
     {
         config.ensemble = Some(saved);
@@ -706,7 +706,7 @@ fn links_config(
     let peers = ensemble.peers().map(PeerAddress::from);
     Ok(PeerConnectorConfig {
         server: config.server.id,
-        incarnation: random()?,
+        run_id: random()?,
         listen,
         peers: peers.collect(),
         credentials,

@@ -228,7 +228,7 @@ impl ZkLearnerDriver {
     fn run_iteration(&mut self) -> ClockReading {
         let now = self.ends.server.now();
         self.ends.server.cores[self.ends.core].on_iteration(now.ms);
-        self.machine.begin_turn(now.ms);
+        self.machine.begin_iteration(now.ms);
         self.drain_mailbox();
         // Read the leader before the ring: everything committed before a leader change is published
         // before the change is visible.

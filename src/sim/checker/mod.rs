@@ -356,7 +356,7 @@ impl ClientChecker {
 
     pub fn judged(&self) -> CheckCounts {
         let (windows, windows_unknown) = self.registers.windows();
-        let (held, taken, added) = self.recipes.figures();
+        let (held, taken, added) = self.recipes.stats();
         CheckCounts {
             windows,
             windows_unknown,

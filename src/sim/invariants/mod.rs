@@ -499,9 +499,7 @@ impl InvariantChecker {
     /// Checks a message that a server sends (A3, A4, D1, D2, D3).
     pub fn sends(&mut self, server: u16, to: u16, message: &PeerMessage<'_>) {
         match message {
-            PeerMessage::NewEpoch {
-                epoch, term: kind, ..
-            } => {
+            PeerMessage::NewEpoch { epoch, kind, .. } => {
                 self.calls.insert((server, to, *epoch), *kind);
                 let promised = self.seen(server).promised;
                 assert!(
@@ -510,7 +508,9 @@ impl InvariantChecker {
                 );
             }
             // A candidate that has lost the epoch now offers to relay it.
-            PeerMessage::Feeds { epoch, on: true } => _ = self.calls.remove(&(server, to, *epoch)),
+            PeerMessage::RelayOffer { epoch, on: true } => {
+                _ = self.calls.remove(&(server, to, *epoch))
+            }
             PeerMessage::AckEpoch {
                 epoch,
                 granted: true,
@@ -596,11 +596,7 @@ impl InvariantChecker {
                 .take_if(|(zxid, _)| *zxid <= batch.header().committed);
             self.lists.retain(|zxid, _| *zxid > position.zxid);
             for txn in batch.txns() {
-                if let ArchivedOp::Admit {
-                    server,
-                    incarnation: disk_id,
-                } = &txn.op
-                {
+                if let ArchivedOp::Admit { server, disk_id } = &txn.op {
                     self.admitted(server.to_native(), u128::from_le_bytes(*disk_id), position);
                 }
             }

@@ -2,11 +2,11 @@
 
 use crate::model::access::{self, SUPER};
 use falconer_core::acl::AuthConfig;
-use falconer_core::feed::{FeedConfig, FeedHub};
+use falconer_core::feed::FeedConfig;
 use falconer_core::keeper::{KeeperProfile, WriteRules};
 use falconer_core::log::LogConfig;
 use falconer_core::peer::{PeerAddress, Roster};
-use falconer_core::pipeline::{ApplyStageConfig, ApplyStageOptions, LoadPermit, PipelineConfig};
+use falconer_core::pipeline::{ApplyStageConfig, ApplyStageOptions, PipelineConfig};
 use falconer_core::prepare::PrepareConfig;
 use falconer_core::sequencer::{
     LocalSessionConfig, MembersConfig, SequencerConfig, SequencerQueueLimits,
@@ -22,7 +22,6 @@ use falconer_wire::limits::{
     PEER_WINDOW_BYTES, READ_WORK_MAX, TURN_WORK_MAX,
 };
 use falconer_wire::members::{Member, Members};
-use std::sync::Arc;
 
 /// Interval of shard reports to the pipeline and of session checks.
 pub(super) const TICK_MS: u64 = 50;

@@ -68,9 +68,9 @@ fn handshake(id: u16, listener: u16, holders: &IdHolders, is_probe: bool) -> Opt
         server,
         cluster: 0,
         has_history: false,
-        incarnation: RUN,
+        run_id: RUN,
         uses: 1,
-        reads: 1,
+        reads: falconer_wire::link_version::CURRENT,
     };
     let mut in_flight = Vec::new();
     let dial = if is_probe {

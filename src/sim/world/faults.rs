@@ -320,8 +320,7 @@ impl World {
                 process.pipeline.journal().superblock().seen
             });
             seen.iter().any(|seen| {
-                (seen.server, seen.incarnation) == (server, superblock.incarnation)
-                    && seen.zxid > tail.zxid
+                (seen.server, seen.disk_id) == (server, superblock.disk_id) && seen.zxid > tail.zxid
             })
         };
         self.invariants
@@ -794,7 +793,7 @@ impl World {
                 .cap_tree_bytes(*majority::LOW_TREE_LIMIT, now);
         }
         let is_current = !self.has_old_data(server);
-        if found.hole.is_none() && is_current {
+        if found.corrupt_range.is_none() && is_current {
             let snapshot = found.snapshot.map(|s| s.position);
             self.invariants.restarted(
                 server,
@@ -804,8 +803,7 @@ impl World {
                 found.committed,
             );
         }
-        self.invariants
-            .has_disk(server, found.superblock.incarnation);
+        self.invariants.has_disk(server, found.superblock.disk_id);
         for shard in process.shards.iter().filter(|_| is_current) {
             self.agree(server, shard.replica.state());
         }

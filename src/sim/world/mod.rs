@@ -355,15 +355,15 @@ impl World {
         let incarnation = identity;
         let segment_bytes = SEGMENT_BYTES;
         // An operator never sets the bootstrap flag on a replacement disk.
-        let founds = self.plan.founded && machine.formats == 1;
+        let bootstraps = self.plan.founded && machine.formats == 1;
         let format = FormatOptions {
             cluster: identity,
             server: u64::from(server),
-            incarnation,
+            disk_id,
             segment_bytes,
             member,
             after_damage,
-            founds,
+            bootstraps,
         };
         recovery::format(&machine.disk, &format).expect("an empty disk can be formatted");
     }

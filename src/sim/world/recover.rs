@@ -43,11 +43,11 @@ impl World {
 
         let kept = survivor.state().applied();
         let wall_ms = self.clock(server).wall_ms;
-        let [cluster, chain, incarnation] = [(); 3].map(|()| u128::from(self.rng.roll()));
+        let [cluster, chain, disk_id] = [(); 3].map(|()| u128::from(self.rng.roll()));
         let (identity, mut state) = survivor.into_new_ensemble(server, cluster, chain, wall_ms);
         let disk = SimDisk::new(self.rng.roll());
         let local = LocalOptions {
-            incarnation,
+            disk_id,
             segment_bytes: SEGMENT_BYTES,
             hash_seed: 0,
         };
@@ -137,7 +137,7 @@ impl World {
                 server,
                 cluster,
                 has_history,
-                incarnation: server.into(),
+                run_id: server.into(),
                 uses: self.uses(server),
                 reads: link_version::CURRENT,
             }

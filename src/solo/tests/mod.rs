@@ -5,6 +5,8 @@ mod limits;
 mod quota;
 
 use crate::{SoloClient, SoloConfig, SoloServer};
+use falconer_core::feed::FeedHub;
+use falconer_core::integrity::IntegrityConfig;
 use falconer_core::prepare::PrepareConfig;
 use falconer_core::sequencer::{LocalSessionConfig, MembersConfig, ReapConfig, SequencerConfig};
 use falconer_core::shard::{ConnectionCounts, ShardAction, ShardConfig};
@@ -15,6 +17,7 @@ use falconer_wire::jute::JuteReader;
 use falconer_wire::record::{ConnectRequest, ConnectResponse, Stat};
 use falconer_wire::request::{CreateRequest, MultiOps, OPEN_ACL, Request};
 use falconer_wire::response::ReplyHeader;
+use std::sync::Arc;
 
 mod agreement;
 mod audit;

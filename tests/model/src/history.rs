@@ -60,7 +60,7 @@ impl History {
             Output::VotesAsMember => {
                 let is_admitted = logs
                     .admissions(committed)
-                    .any(|admission| admission.incarnation == disk_id);
+                    .any(|admission| admission.disk_id == disk_id);
                 require(
                     is_admitted || !self.needs_admission[usize::from(server - 1)],
                     "A4: a new disk votes before it is admitted",

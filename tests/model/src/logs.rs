@@ -93,16 +93,12 @@ impl Logs {
         self.batches(log)
             .flat_map(|batch| batch.txns())
             .filter_map(|txn| {
-                let ArchivedOp::Admit {
-                    server,
-                    incarnation,
-                } = &txn.op
-                else {
+                let ArchivedOp::Admit { server, disk_id } = &txn.op else {
                     return None;
                 };
                 Some(AckWatermark {
                     server: server.to_native(),
-                    incarnation: u128::from_le_bytes(*incarnation),
+                    disk_id: u128::from_le_bytes(*disk_id),
                     zxid: txn.zxid.to_native(),
                 })
             })

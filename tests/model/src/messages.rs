@@ -48,7 +48,7 @@ impl Messages {
             PeerMessage::PreVoteReply {
                 granted,
                 member,
-                founds,
+                bootstraps,
                 cluster,
                 promised,
                 last,
@@ -57,7 +57,7 @@ impl Messages {
                 round: OLD_ROUND,
                 granted,
                 member,
-                founds,
+                bootstraps,
                 cluster,
                 promised,
                 last,

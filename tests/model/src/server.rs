@@ -141,7 +141,7 @@ impl Server {
                 .filter(|batch| batch.position().zxid > committed)
                 .cloned()
                 .collect(),
-            incarnation: disk.id,
+            disk_id: disk.id,
             after_damage: disk.after_damage,
             seen: disk.watermarks.clone(),
             ..ZabStartState::fresh(0)
@@ -246,16 +246,16 @@ impl Server {
             Input::Receive(peer, message) => {
                 let message = shared.messages.get(message);
                 let before = (zab.role_status(), zab.epoch());
-                let call = if let PeerMessage::NewEpoch { epoch, term, .. } = message {
-                    Some((epoch, term))
+                let call = if let PeerMessage::NewEpoch { epoch, kind, .. } = message {
+                    Some((epoch, kind))
                 } else {
                     None
                 };
                 zab.receive(peer, message, NOW_MS);
-                if let Some((epoch, term)) =
+                if let Some((epoch, kind)) =
                     call.filter(|_| before != (zab.role_status(), zab.epoch()))
                 {
-                    self.ballot = (term != EpochKind::Established).then_some((epoch, peer));
+                    self.ballot = (kind != EpochKind::Established).then_some((epoch, peer));
                 }
             }
             Input::LinkDown(peer) => zab.peer_down(peer, NOW_MS),
@@ -337,7 +337,7 @@ impl Server {
             self.propose(
                 Op::Admit {
                     server,
-                    incarnation: disk_id.to_le_bytes(),
+                    disk_id: disk_id.to_le_bytes(),
                 },
                 shared,
             );
@@ -484,8 +484,8 @@ impl Server {
                     "D3: a candidate claims a batch that is not durable"
                 );
             }
-            PeerMessage::NewEpoch { epoch, term, .. } => {
-                (epoch, (term != EpochKind::Established).then_some(self.id()))
+            PeerMessage::NewEpoch { epoch, kind, .. } => {
+                (epoch, (kind != EpochKind::Established).then_some(self.id()))
             }
             PeerMessage::AckEpoch {
                 epoch,

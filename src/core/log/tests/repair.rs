@@ -31,17 +31,19 @@ fn repair_all(corrupt: &SimDisk, other: &SimDisk) -> bool {
         let Ok(found) = repair::open(corrupt, false, || ()) else {
             return false;
         };
-        let Some(hole) = found.hole else { return true };
+        let Some(corrupt_range) = found.corrupt_range else {
+            return true;
+        };
         let mut batches = Vec::new();
-        let mut missing = hole.last;
-        while missing.chain != hole.after.chain {
+        let mut missing = corrupt_range.last;
+        while missing.chain != corrupt_range.after.chain {
             let Some(batch) = fetch_batch(other, &peer_log, missing) else {
                 return false;
             };
             missing = MissingBatch::before(batch.header());
             batches.insert(0, batch);
         }
-        repair::fill(corrupt, &hole, batches).unwrap();
+        repair::fill(corrupt, &corrupt_range, batches).unwrap();
     }
     panic!("the repair does not terminate");
 }
@@ -122,7 +124,7 @@ fn a_range_lost_on_all_servers_is_not_repaired() {
     assert!(
         repair::open(&disk.fork(), false, || ())
             .unwrap()
-            .hole
+            .corrupt_range
             .is_some()
     );
     assert!(!repair_all(&disk.fork(), &disk));

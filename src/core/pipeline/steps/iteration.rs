@@ -683,9 +683,13 @@ impl Pipeline {
                 peer,
                 missing,
             }),
-            zab::ZabEffect::Fill { hole, batches } => {
-                PipelineEffect::Work(BackgroundTask::Fill { hole, batches })
-            }
+            zab::ZabEffect::Fill {
+                corrupt_range,
+                batches,
+            } => PipelineEffect::Work(BackgroundTask::Fill {
+                corrupt_range,
+                batches,
+            }),
             zab::ZabEffect::Promise(promise) => {
                 return self.journal.promise(promise, &mut self.journal_effects);
             }

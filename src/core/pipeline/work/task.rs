@@ -68,7 +68,7 @@ pub enum BackgroundTask {
     },
     /// Write repaired batches over a corrupt range.
     Fill {
-        hole: CorruptRange,
+        corrupt_range: CorruptRange,
         batches: Vec<Batch>,
     },
 }

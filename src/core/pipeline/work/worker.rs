@@ -99,8 +99,12 @@ impl<D: Disk + Clone> LaneWorker<D> {
                 missing,
                 batch: repair::find(&self.disk, &log, missing)?,
             },
-            BackgroundTask::Fill { hole, batches } => {
-                repair::fill(&self.disk, &hole, batches).map_err(|errno| hole.failure(errno))?;
+            BackgroundTask::Fill {
+                corrupt_range,
+                batches,
+            } => {
+                repair::fill(&self.disk, &corrupt_range, batches)
+                    .map_err(|errno| corrupt_range.failure(errno))?;
                 TaskResult::Filled
             }
         })

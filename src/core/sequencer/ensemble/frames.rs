@@ -134,7 +134,7 @@ mod tests {
             LinkFrame::decode(&frame, None).map(|frame| format!("{frame:?}"))
         };
         let frames: [(u8, &[u8], &str); 9] = [
-            (15, &[0; 4], "Message(Counts"),
+            (15, &[0; 4], "Message(Admitted"),
             (21, b"\x01server.1=a:1:2\0", "ServerList"),
             (29, &[0; 16], "MemoryLimits"),
             (30, &[0; 32], "Digest(Query"),

@@ -137,7 +137,7 @@ impl Sequencer {
                 let Some(Leader { deadlines, .. }) = self.leader.as_deref_mut() else {
                     return Some(());
                 };
-                let session_ms = deadlines.turn(now.ms);
+                let session_ms = deadlines.session_time(now.ms);
                 for session in sessions {
                     deadlines.touch(*session, SessionHolder::Server(peer), session_ms)
                 }
@@ -276,7 +276,7 @@ impl Sequencer {
                     .admissions()
                     .map(|(server, disk_id, zxid)| AckWatermark {
                         server,
-                        incarnation: disk_id,
+                        disk_id,
                         zxid,
                     }),
             );

@@ -329,7 +329,7 @@ impl SequencerContext {
             let zxid = self.next_zxid();
             let op = Op::Admit {
                 server,
-                incarnation: disk_id.to_le_bytes(),
+                disk_id: disk_id.to_le_bytes(),
             };
             self.propose(zxid, wall_ms, 0, &Origin::default(), op);
         }

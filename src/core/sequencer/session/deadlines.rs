@@ -116,7 +116,7 @@ impl SessionDeadlines {
     }
 
     /// Advances to the real time `now_ms` and returns the session time.
-    pub fn turn(&mut self, now_ms: u64) -> u64 {
+    pub fn session_time(&mut self, now_ms: u64) -> u64 {
         let gap = now_ms - self.last_turn_ms.unwrap_or(now_ms);
         if gap > self.gap_ms {
             self.paused_ms += gap;
@@ -332,7 +332,7 @@ mod tests {
     #[test]
     fn an_idle_session_expires_and_a_touch_extends_the_deadline() {
         let mut d = SessionDeadlines::new(1, 1000);
-        d.turn(0);
+        d.session_time(0);
         d.start(1, 100, SessionHolder::Shard(0), 0);
         d.start(2, 100, SessionHolder::Shard(0), 0);
         d.touch(2, SessionHolder::Shard(0), 50);
@@ -347,7 +347,7 @@ mod tests {
     #[test]
     fn no_session_expires_until_its_shard_has_drained_its_sockets() {
         let mut d = SessionDeadlines::new(2, 1000);
-        d.turn(0);
+        d.session_time(0);
         d.start(1, 100, SessionHolder::Shard(0), 0);
         d.start(2, 100, SessionHolder::Shard(1), 0);
         d.start(3, 100, SessionHolder::Unassigned, 0);
@@ -361,12 +361,12 @@ mod tests {
     #[test]
     fn an_event_loop_pause_does_not_count_toward_timeouts() {
         let mut d = SessionDeadlines::new(1, 1000);
-        let ours = d.turn(0);
+        let ours = d.session_time(0);
         d.start(1, 100, SessionHolder::Shard(0), ours);
-        let ours = d.turn(5_000);
+        let ours = d.session_time(5_000);
         d.report(SessionHolder::Shard(0), 5_000);
         assert!(due(&mut d, ours).is_empty());
-        let ours = d.turn(5_100);
+        let ours = d.session_time(5_100);
         d.report(SessionHolder::Shard(0), 5_100);
         assert_eq!(due(&mut d, ours), [1]);
     }
@@ -374,7 +374,7 @@ mod tests {
     #[test]
     fn another_shards_touch_does_not_keep_a_moved_session() {
         let mut d = SessionDeadlines::new(2, 1000);
-        d.turn(0);
+        d.session_time(0);
         d.start(1, 100, SessionHolder::Shard(0), 0);
         d.start(1, 100, SessionHolder::Shard(1), 10);
         d.touch(1, SessionHolder::Shard(0), 100);
@@ -386,7 +386,7 @@ mod tests {
     #[test]
     fn expiry_waits_for_the_report_of_a_connected_server() {
         let mut d = SessionDeadlines::new(1, 1000);
-        d.turn(0);
+        d.session_time(0);
         d.start(1, 100, SessionHolder::Server(2), 0);
         assert_eq!(
             d.due(150, |_| true),

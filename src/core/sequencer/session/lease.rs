@@ -147,7 +147,7 @@ impl Sequencer {
         let Some(leader) = self.leader.as_deref_mut() else {
             return self.touches.touch(session);
         };
-        let session_ms = leader.deadlines.turn(now_ms);
+        let session_ms = leader.deadlines.session_time(now_ms);
         leader
             .deadlines
             .touch(session, SessionHolder::Shard(shard), session_ms);
@@ -215,7 +215,7 @@ impl Sequencer {
         else {
             return;
         };
-        let session_ms = leader.deadlines.turn(now_ms);
+        let session_ms = leader.deadlines.session_time(now_ms);
         leader
             .deadlines
             .on_lease_request(server, request.boot, request.start, session_ms);

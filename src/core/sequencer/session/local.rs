@@ -137,13 +137,13 @@ impl LocalSessions {
 
     /// Returns a session whose timeout has passed. The caller ends it.
     fn next_expired(&mut self, now_ms: u64) -> Option<i64> {
-        let session_ms = self.deadlines.turn(now_ms);
+        let session_ms = self.deadlines.session_time(now_ms);
         self.deadlines.due(session_ms, |_| false)
     }
 
     /// Makes `owner` the session's connection and restarts its timeout.
     fn own(&mut self, id: i64, terms: SessionParams, owner: Origin, now_ms: u64) {
-        let session_ms = self.deadlines.turn(now_ms);
+        let session_ms = self.deadlines.session_time(now_ms);
         self.deadlines.start(
             id,
             terms.timeout_ms,
@@ -184,7 +184,7 @@ impl LocalSessions {
         let Some(session) = self.by_id.get(&id) else {
             return false;
         };
-        let session_ms = self.deadlines.turn(now_ms);
+        let session_ms = self.deadlines.session_time(now_ms);
         self.deadlines
             .touch(id, SessionHolder::Shard(shard), session_ms);
         !session.upgrade_pending
@@ -385,7 +385,7 @@ impl LocalSessions {
         }
 
         if was_unreachable {
-            let session_ms = self.deadlines.turn(now_ms);
+            let session_ms = self.deadlines.session_time(now_ms);
             for (id, session) in self.by_id.iter() {
                 let holder = SessionHolder::Shard(session.owner.shard);
                 self.deadlines.touch(*id, holder, session_ms);

@@ -147,7 +147,7 @@ impl Leader {
         } else {
             SessionHolder::Server(server)
         };
-        let session_ms = self.deadlines.turn(now.ms);
+        let session_ms = self.deadlines.session_time(now.ms);
         self.deadlines
             .start(session, timeout_ms, holder, session_ms);
         if !cx.is_standalone() {
@@ -237,7 +237,7 @@ impl Leader {
         now_ms: u64,
     ) {
         let mut deadlines = SessionDeadlines::new(cx.config.shards, cx.config.tick_ms);
-        let session_ms = deadlines.turn(now_ms);
+        let session_ms = deadlines.session_time(now_ms);
         for (id, session) in state.sessions() {
             let owner = session.owner;
             let holder = match owner {
@@ -261,7 +261,7 @@ impl Leader {
     /// Expires due sessions until their nodes add up to `EXPIRED_NODES_PER_TURN`. The rest wait for
     /// the next loop iteration.
     pub(crate) fn expire(&mut self, cx: &mut SequencerContext, now: Now<'_>) {
-        let session_ms = self.deadlines.turn(now.ms);
+        let session_ms = self.deadlines.session_time(now.ms);
         let mut nodes = 0;
         while let Some(session) = self.next_due(cx, session_ms) {
             let weight = cost::weight_owned(now.state, session);

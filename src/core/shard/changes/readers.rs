@@ -9,7 +9,7 @@ use super::consumers::Consumers;
 use super::replay::Replays;
 use super::watch_delivery::WatchDelivery;
 use crate::conn_id::ConnId;
-use crate::feed::{ArchiveOutcome, ArchiveRead, ArchiveReply, ChangeHistory, FeedHub, is_mark};
+use crate::feed::{ArchiveOutcome, ArchiveRead, ArchiveReply, is_mark};
 use crate::handoff::committed::CommittedBatch;
 use crate::shard::Shard;
 use crate::shard::actions::EVENT_FLUSHES_PER_ITERATION;

@@ -258,11 +258,11 @@ impl Replays {
                     if *now_ms >= until_ms && conn.unparsed() == 0 =>
                 {
                     Confirmation::Listening {
-                        requests: conn.figures.received,
+                        requests: conn.stats.received,
                     }
                 }
                 Confirmation::Listening { requests }
-                    if conn.figures.received > requests && needs_mark() && !submits.is_full() =>
+                    if conn.stats.received > requests && needs_mark() && !submits.is_full() =>
                 {
                     submits.push_delivery_mark(conn);
                     Confirmation::Marking

@@ -117,7 +117,7 @@ pub struct SubmittedRequest {
     /// Number of held bytes that form the response body (sync echoes its path).
     pub echo_bytes: usize,
     /// The request's cost: see `cost`.
-    pub price: u64,
+    pub cost: u64,
     /// Number of node changes that the shard had applied when the cost was computed.
     pub changes_before: u64,
 }
@@ -183,7 +183,7 @@ pub struct ClientConn {
     pub in_flight: usize,
     pub flush_queued: bool,
     /// Queued for a low-priority flush of watch events or a backlog chunk.
-    pub hears_later: bool,
+    pub defers_flush: bool,
     pub paused: bool,
     /// Queued by the scheduler. No request is executed until it is resumed.
     pub waits: bool,
@@ -195,7 +195,7 @@ pub struct ClientConn {
     pub ordered_work: u64,
     pub write_bytes_max: usize,
     /// Watchers on this shard notified by the last write; estimates the next write's cost.
-    pub told: usize,
+    pub watchers_notified: usize,
     /// The next request has already been charged to the rate limits.
     pub rated: bool,
     /// Cost of the delayed write at the start of the input, if already computed.
@@ -207,7 +207,7 @@ pub struct ClientConn {
     pub touched: bool,
     /// The loop iteration of the last read barrier.
     pub barrier_turn: u64,
-    pub figures: ConnStats,
+    pub stats: ConnStats,
     pub input: InputBuffer,
     /// Follows `input`.
     pub(crate) overflow: InputOverflow,
@@ -261,13 +261,13 @@ impl ClientConn {
             withheld_bytes: 0,
             in_flight: 0,
             flush_queued: false,
-            hears_later: false,
+            defers_flush: false,
             paused: false,
             waits: false,
             turn_work: 0,
             round: 0,
             ordered_work: 0,
-            told: 0,
+            watchers_notified: 0,
             write_bytes_max: 0,
             rated: false,
             next_price: 0,
@@ -275,7 +275,7 @@ impl ClientConn {
             watches_set: None,
             touched: false,
             barrier_turn: u64::MAX,
-            figures: ConnStats::default(),
+            stats: ConnStats::default(),
             input: InputBuffer::default(),
             overflow: InputOverflow::default(),
             is_aborted: false,
@@ -366,7 +366,7 @@ impl ClientConn {
         self.blocked_since_us = None;
         self.held_back_us = None;
         self.memory_wait.end();
-        self.figures.received += 1;
+        self.stats.received += 1;
     }
 
     /// Notes that the next request finds no memory. If it is overdue, returns when its client
@@ -405,7 +405,7 @@ impl ClientConn {
         }
 
         let admitted_us = self.memory_wait.admitted_us();
-        let began_us = admitted_us.max(self.figures.last_response_us);
+        let began_us = admitted_us.max(self.stats.last_response_us);
         now_us.saturating_sub(began_us) / 1000
     }
 

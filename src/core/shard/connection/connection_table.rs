@@ -161,7 +161,7 @@ impl ConnectionTable {
 
     pub(crate) fn reset_stats(&mut self) {
         for conn in self.slots.iter_mut().flatten() {
-            conn.figures = ConnStats::default();
+            conn.stats = ConnStats::default();
         }
     }
 

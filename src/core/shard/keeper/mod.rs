@@ -7,16 +7,13 @@
 
 mod reads;
 
-use super::Shard;
 use super::connection::conn::{ClientConn, ConnPhase, InputFrame};
 use super::connection::input::InputBuffer;
 use super::context::ShardContext;
 use super::limits::client_limit::ClientLimit;
 use super::limits::scheduler::WaitReason;
 use crate::cost;
-use crate::keeper::KeeperProfile;
 use falconer_wire::keeper_framing::{Framing, SIGNATURE_BYTES};
-use std::sync::Arc;
 
 /// The framing of one connection, and the received bytes that it has not decoded.
 pub(crate) struct KeeperStream {
@@ -89,7 +86,7 @@ mod tests {
     use super::*;
     use crate::conn_id::ConnId;
     use crate::shard::limits::bounds::ShardLimits;
-    use crate::shard::{ConnectionCounts, ShardConfig};
+    use crate::shard::{ConnectionCounts, Shard, ShardConfig};
     use crate::tree::TreeState;
     use falconer_wire::keeper_framing::compress;
     use falconer_wire::record::ConnectRequest;

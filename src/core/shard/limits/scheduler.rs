@@ -224,7 +224,7 @@ impl Scheduler {
     /// Checks that a write was charged for the `nodes` it changed. Nodes created after its cost was
     /// computed were charged to their creators.
     pub(crate) fn check_charged_cost(&mut self, submitted: &SubmittedRequest, nodes: usize) {
-        let charged = submitted.price / cost::NODE + (self.changes - submitted.changes_before);
+        let charged = submitted.cost / cost::NODE + (self.changes - submitted.changes_before);
         self.undercharged += u64::from(nodes as u64 > charged);
     }
 

@@ -192,7 +192,7 @@ impl ShardMetrics {
                 Operation::of(write.opcode),
                 shortened(path()),
                 write.at_us,
-                write.price,
+                write.cost,
             );
             self.sampler.keep(SlowRequest {
                 batch: batch.copied(),
@@ -258,7 +258,7 @@ impl ShardMetrics {
         if !COUNTS {
             return;
         }
-        let conn_stats = &mut conn.figures;
+        let conn_stats = &mut conn.stats;
         conn_stats.last_opcode = op;
         conn_stats.last_xid = xid;
         conn_stats.last_zxid = zxid;

@@ -376,11 +376,7 @@ impl Shard {
 
 /// Returns an unpredictable nonce that is unique to this request and connection.
 fn nonce(conn: &ClientConn) -> [u8; 24] {
-    let material = [
-        conn.entropy.as_slice(),
-        &conn.figures.received.to_le_bytes(),
-    ]
-    .concat();
+    let material = [conn.entropy.as_slice(), &conn.stats.received.to_le_bytes()].concat();
     let derived = blake3::derive_key("falconer 2026-12 nonce of SASL", &material);
     *derived
         .first_chunk()

@@ -204,7 +204,7 @@ impl ShardContext {
             self.on_out_of_order_response(conn);
             return None;
         };
-        self.scheduler.on_completed(conn, submitted.price);
+        self.scheduler.on_completed(conn, submitted.cost);
         Some(submitted)
     }
 

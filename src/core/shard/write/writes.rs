@@ -87,7 +87,7 @@ impl WriteAdmission {
             &request,
             body.len() + conn.ids.encoded().len(),
         );
-        let cost = (cost + conn.told as u64 * cost::EVENT).min(WRITE_WORK_MAX);
+        let cost = (cost + conn.watchers_notified as u64 * cost::EVENT).min(WRITE_WORK_MAX);
         if !cx.scheduler.try_spend(conn, cost, cx.now_us) {
             conn.next_price = cost;
             return Err(WaitReason::Iteration);

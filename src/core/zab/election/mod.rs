@@ -154,7 +154,7 @@ impl ZabRole {
                 round,
                 granted,
                 member,
-                founds: bootstraps,
+                bootstraps,
                 cluster,
                 promised,
                 last,
@@ -319,7 +319,7 @@ impl ZabRole {
                     attempt: 0,
                     granted,
                     member,
-                    incarnation: disk_id,
+                    disk_id,
                     promised,
                     table,
                 },
@@ -395,7 +395,7 @@ impl ZabContext {
             last.zxid,
             self.voters.is_voter(peer) && !self.is_quorum_by_itself(),
         );
-        let is_leader = matches!(*message, PeerMessage::NewEpoch { term: EpochKind::Established, epoch, members, .. }
+        let is_leader = matches!(*message, PeerMessage::NewEpoch { kind: EpochKind::Established, epoch, members, .. }
             if epoch >= self.disk.promise().epoch && self.may_lead(peer, members));
         if is_leader || self.voters.is_voter(peer) {
             self.restart.on_report(peer, last.zxid, is_leader);
@@ -612,7 +612,7 @@ impl ZabContext {
             peer,
             &PeerMessage::NewEpoch {
                 epoch,
-                term: kind,
+                kind,
                 cluster,
                 last,
                 members,

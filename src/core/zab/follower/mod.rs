@@ -258,10 +258,10 @@ impl FollowerState {
                 offset,
                 bytes,
             } if is_source(epoch) => self.on_chunk(cx, zxid, offset, bytes),
-            PeerMessage::StepDown { heir: successor } if peer == self.leader => {
+            PeerMessage::StepDown { successor } if peer == self.leader => {
                 return Some(self.on_step_down(decode_optional_id(successor)));
             }
-            PeerMessage::Feeds { .. } => self.reconsider_source(cx),
+            PeerMessage::RelayOffer { .. } => self.reconsider_source(cx),
             PeerMessage::Ack {
                 epoch,
                 upto,
@@ -319,7 +319,7 @@ impl FollowerState {
     pub(super) fn on_promise_durable(&mut self, cx: &mut ZabContext, admits: bool) {
         if admits && self.stage != FollowerStage::Promising {
             cx.outbox
-                .send(self.leader, &PeerMessage::Counts { epoch: self.epoch });
+                .send(self.leader, &PeerMessage::Admitted { epoch: self.epoch });
         }
         self.send_ack_epoch(cx);
     }
@@ -380,7 +380,7 @@ impl FollowerState {
                 attempt,
                 granted: true,
                 member,
-                incarnation: disk_id,
+                disk_id,
                 promised,
                 table,
             },
@@ -389,11 +389,11 @@ impl FollowerState {
         if source != leader {
             cx.outbox.send(
                 leader,
-                &PeerMessage::FedBy {
+                &PeerMessage::RelayedBy {
                     epoch,
                     source,
                     member,
-                    incarnation: disk_id,
+                    disk_id,
                 },
             );
         }

@@ -104,11 +104,11 @@ impl FollowerState {
             let disk_id = cx.disk.id();
             cx.outbox.send(
                 before,
-                &PeerMessage::FedBy {
+                &PeerMessage::RelayedBy {
                     epoch,
                     source,
                     member,
-                    incarnation: disk_id,
+                    disk_id,
                 },
             );
         }
@@ -164,7 +164,7 @@ impl FollowerState {
     pub(crate) fn reject_relay_request(cx: &mut ZabContext, peer: u16, epoch: u32) {
         if cx.config.relays {
             cx.outbox
-                .send(peer, &PeerMessage::Feeds { epoch, on: false });
+                .send(peer, &PeerMessage::RelayOffer { epoch, on: false });
         }
     }
 
@@ -223,7 +223,7 @@ impl FollowerState {
 
     fn notify_observers(&self, cx: &mut ZabContext) {
         cx.outbox.broadcast(
-            &PeerMessage::Feeds {
+            &PeerMessage::RelayOffer {
                 epoch: self.epoch,
                 on: self.relay.is_offered,
             },
@@ -236,7 +236,7 @@ impl FollowerState {
         if self.relay.is_offered {
             cx.outbox.send(
                 peer,
-                &PeerMessage::Feeds {
+                &PeerMessage::RelayOffer {
                     epoch: self.epoch,
                     on: true,
                 },

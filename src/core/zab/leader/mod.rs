@@ -202,7 +202,9 @@ impl LeaderState {
                 promised,
                 ..
             } if epoch == self.epoch => self.on_invitation_rejected(cx, peer, promised),
-            PeerMessage::Counts { epoch } if epoch == self.epoch => self.on_peer_admitted(cx, peer),
+            PeerMessage::Admitted { epoch } if epoch == self.epoch => {
+                self.on_peer_admitted(cx, peer)
+            }
             _ => self.learners.on_message(cx, peer, message),
         }
     }
@@ -314,7 +316,7 @@ impl LeaderState {
         // An uncommitted batch may be truncated, which must not look like a rollback (A8).
         let watermark = |server, disk_id, acked: Zxid| AckWatermark {
             server,
-            incarnation: disk_id,
+            disk_id,
             zxid: acked.min(cx.log.committed()),
         };
         let own = cx
@@ -336,9 +338,10 @@ impl LeaderState {
         if disks != self.sent_watermarks {
             self.sent_watermarks.clone_from(&disks);
             cx.raise_watermarks(&disks, true);
-            cx.outbox.broadcast(&PeerMessage::Seen { disks }, |peer| {
-                !self.learners.get(peer).is_some_and(Learner::is_relayed)
-            });
+            cx.outbox
+                .broadcast(&PeerMessage::Watermarks { disks }, |peer| {
+                    !self.learners.get(peer).is_some_and(Learner::is_relayed)
+                });
         }
     }
 
@@ -392,7 +395,7 @@ impl LeaderState {
             falconer_wire::mark!("promoted observer recalled from its relay");
             cx.outbox.send(
                 peer,
-                &PeerMessage::Feeds {
+                &PeerMessage::RelayOffer {
                     epoch: self.epoch,
                     on: true,
                 },

@@ -55,12 +55,12 @@ declare_kinds! {
     Forward = 12, Bulk;
     Answer = 13, Urgent;
     StepDown = 14, Ordered;
-    Counts = 15, Ordered;
-    Seen = 16, Urgent;
-    Lacks = 17, Bulk;
-    Lends = 18, Bulk;
-    Feeds = 19, Ordered;
-    FedBy = 20, Ordered;
+    Admitted = 15, Ordered;
+    Watermarks = 16, Urgent;
+    RepairRequest = 17, Bulk;
+    RepairResponse = 18, Bulk;
+    RelayOffer = 19, Ordered;
+    RelayedBy = 20, Ordered;
     // The other variants of `sequencer::LinkFrame`.
     ServerList = 21, Bulk;
     MemoryLimits = 29, Bulk;

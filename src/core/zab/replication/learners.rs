@@ -263,11 +263,11 @@ impl Learners {
                 zxid,
                 offset,
             } if epoch == self.epoch => self.on_chunk_request(cx, peer, zxid, offset),
-            PeerMessage::FedBy {
+            PeerMessage::RelayedBy {
                 epoch,
                 source,
                 member,
-                incarnation: disk_id,
+                disk_id,
             } if epoch == self.epoch && source != cx.me() => {
                 self.on_observer_relayed(
                     cx,

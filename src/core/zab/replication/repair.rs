@@ -78,9 +78,11 @@ impl LogRepair {
     /// Handles repair responses, and notes whether the peers have a leader.
     pub(crate) fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: PeerMessage<'_>) {
         match message {
-            PeerMessage::Lends(missing, batch) => self.on_response(cx, peer, missing, batch),
+            PeerMessage::RepairResponse(missing, batch) => {
+                self.on_response(cx, peer, missing, batch)
+            }
             PeerMessage::NewEpoch {
-                term: EpochKind::Established,
+                kind: EpochKind::Established,
                 members,
                 ..
             } if cx.may_lead(peer, members) => self.led_ms = Some(cx.now_ms),
@@ -116,7 +118,7 @@ impl LogRepair {
         match next {
             Some(peer) => {
                 self.last_peer = peer;
-                cx.outbox.send(peer, &PeerMessage::Lacks(missing));
+                cx.outbox.send(peer, &PeerMessage::RepairRequest(missing));
             }
             None if self.without.is_empty() => {}
             None if self
@@ -140,7 +142,7 @@ impl LogRepair {
         batches.reverse();
         tracing::info!(error = %self.range, "fetched the corrupt log range from peers");
         cx.outbox.push(ZabEffect::Fill {
-            hole: self.range.clone(),
+            corrupt_range: self.range.clone(),
             batches,
         });
     }

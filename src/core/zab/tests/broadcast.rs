@@ -112,7 +112,7 @@ fn a_follower_reconnects_when_its_sync_stalls() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     let call = PeerMessage::NewEpoch {
         epoch: 5,
-        term: EpochKind::Established,
+        kind: EpochKind::Established,
         cluster: 7,
         last: LogPosition::default(),
         members: Zxid::ZERO,

@@ -163,7 +163,7 @@ fn a_server_with_a_replaced_disk_joins_quorums_after_admission() {
                     member: false,
                     ..fresh.promise
                 },
-                incarnation: 5,
+                disk_id: 5,
                 ..fresh
             };
         }

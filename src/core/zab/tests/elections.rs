@@ -94,7 +94,7 @@ fn a_leader_renews_its_epoch_above_a_higher_promised_epoch() {
             attempt: 0,
             granted: false,
             member: true,
-            incarnation: 1,
+            disk_id: 1,
             promised,
             table,
         };
@@ -114,14 +114,14 @@ fn a_leader_renews_its_epoch_above_a_higher_promised_epoch() {
 /// A majority bootstraps only if an operator has told each of its servers that the ensemble is new.
 #[test]
 fn a_majority_bootstraps_an_ensemble_declared_new() {
-    let new = |founds| {
+    let new = |bootstraps| {
         let fresh = ZabStartState::fresh(7);
         ZabStartState {
             promise: EpochPromise {
                 member: false,
                 ..fresh.promise
             },
-            founds,
+            bootstraps,
             ..fresh
         }
     };
@@ -174,7 +174,7 @@ fn a_vote_is_persisted_before_it_is_sent_and_granted_once_per_epoch() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     let call = |epoch| PeerMessage::NewEpoch {
         epoch,
-        term: EpochKind::Vote,
+        kind: EpochKind::Vote,
         cluster: 7,
         last: LogPosition::default(),
         members: Zxid::ZERO,
@@ -213,7 +213,7 @@ fn reports_rollback(net: &mut ZabTestNet, server: u16, peer: u16, epoch: u32) ->
         attempt: 0,
         granted: true,
         member: true,
-        incarnation: net.zab(peer).cx.disk.id(),
+        disk_id: net.zab(peer).cx.disk.id(),
         promised: epoch,
         table: vec![LogPosition::default()],
     };
@@ -223,7 +223,7 @@ fn reports_rollback(net: &mut ZabTestNet, server: u16, peer: u16, epoch: u32) ->
     std::iter::from_fn(|| net.zab(server).next_effect()).any(|effect| match effect {
         ZabEffect::Send { message, .. } => matches!(
             PeerMessage::decode(&message.to_frame()[4..]),
-            Ok(PeerMessage::Seen { .. })
+            Ok(PeerMessage::Watermarks { .. })
         ),
         _ => false,
     })

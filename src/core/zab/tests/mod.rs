@@ -142,7 +142,7 @@ impl ZabTestNet {
     fn settle(&mut self) {
         for _ in 0..200 {
             for id in self.running() {
-                self.turn(id);
+                self.run_iteration(id);
             }
         }
     }
@@ -152,7 +152,7 @@ impl ZabTestNet {
         ids.filter(|id| !self.paused.contains(id)).collect()
     }
 
-    fn turn(&mut self, id: u16) {
+    fn run_iteration(&mut self, id: u16) {
         let now_ms = self.now_ms;
         let stuck = self.stuck.contains(&id);
         let stalled = self.stalled.contains(&id);

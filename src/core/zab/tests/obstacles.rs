@@ -15,7 +15,7 @@ fn restart(voters: u16, new: &[u16], down: &[u16]) -> ZabTestNet {
     let starts = |id| {
         let mut start = ZabStartState {
             committed: END.zxid,
-            incarnation: id as u128 + 10,
+            disk_id: id as u128 + 10,
             ..start(&[END], 1)
         };
         if new.contains(&id) {
@@ -51,7 +51,7 @@ fn a_new_disk_with_the_longest_log_leads_but_does_not_count() {
         admission,
         Op::Admit {
             server: 1,
-            incarnation: 11u128.to_le_bytes(),
+            disk_id: 11u128.to_le_bytes(),
         },
     );
     net.settle();
@@ -138,7 +138,7 @@ fn a_list_without_the_first_voters_elects_no_leader() {
     let seen = [2, 3]
         .map(|server| AckWatermark {
             server,
-            incarnation: 1,
+            disk_id: 1,
             zxid: Zxid::ZERO,
         })
         .to_vec();

@@ -18,7 +18,7 @@ fn position(zxid: Zxid) -> LogPosition {
 fn grants_vote(voter: &mut Zab, candidate: u16, last: Zxid, members: Zxid) -> bool {
     let request = PeerMessage::NewEpoch {
         epoch: 4,
-        term: EpochKind::Vote,
+        kind: EpochKind::Vote,
         cluster: 7,
         last: position(last),
         members,

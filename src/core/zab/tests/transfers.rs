@@ -122,7 +122,7 @@ fn a_successor_with_one_slow_fsync_wins() {
     let mut net = with_paused_successor(|_| {});
     let now_ms = net.now_ms;
     net.zab(SUCCESSOR).tick(now_ms);
-    net.turn(SUCCESSOR);
+    net.run_iteration(SUCCESSOR);
     net.settle();
     assert!(net.zab(SUCCESSOR).cx.disk.is_writing_promise());
 

@@ -22,11 +22,15 @@ const LINK_TIMEOUTS: u64 = 5;
 pub(crate) const WAKE_BEATS: u64 = 2;
 
 pub(crate) fn is_sign_of_life(message: &PeerMessage<'_>) -> bool {
-    use PeerMessage::{AckEpoch, NewEpoch, PreVote, PreVoteReply, Seen};
+    use PeerMessage::{AckEpoch, NewEpoch, PreVote, PreVoteReply, Watermarks};
     // Any server may send watermarks.
     !matches!(
         message,
-        PreVote { .. } | PreVoteReply { .. } | NewEpoch { .. } | AckEpoch { .. } | Seen { .. }
+        PreVote { .. }
+            | PreVoteReply { .. }
+            | NewEpoch { .. }
+            | AckEpoch { .. }
+            | Watermarks { .. }
     )
 }
 

@@ -22,10 +22,10 @@ pub(crate) struct DiskIdentity {
 impl DiskIdentity {
     pub(crate) fn new(start: &ZabStartState) -> DiskIdentity {
         let ZabStartState {
-            incarnation: id,
+            disk_id: id,
             promise,
             after_damage: replaces_corrupt_disk,
-            founds: is_declared_new,
+            bootstraps: is_declared_new,
             ..
         } = *start;
         DiskIdentity {

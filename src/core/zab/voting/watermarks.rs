@@ -76,14 +76,14 @@ impl AckWatermarks {
     /// now that it belongs to `server`.
     pub(crate) fn forget_standalone(&mut self, server: u16, disk_id: u128) {
         self.disks
-            .retain(|id, seen| *id != 0 || server == 0 || seen.incarnation != disk_id);
+            .retain(|id, seen| *id != 0 || server == 0 || seen.disk_id != disk_id);
     }
 
     /// Raises a watermark. The higher zxid also decides which of two disks is current: a disk is
     /// admitted after everything that its predecessor acknowledged.
     fn raise(&mut self, seen: AckWatermark) {
         let known = self.disks.entry(seen.server).or_default();
-        let replaces_disk = known.is_used() && known.incarnation != seen.incarnation;
+        let replaces_disk = known.is_used() && known.disk_id != seen.disk_id;
         if replaces_disk && mutant!(RetiredDiskVotes) {
             return;
         }
@@ -104,7 +104,7 @@ impl AckWatermarks {
     fn is_current(&self, disk: &AckWatermark) -> bool {
         self.disks
             .get(&disk.server)
-            .is_some_and(|known| known.incarnation == disk.incarnation)
+            .is_some_and(|known| known.disk_id == disk.disk_id)
     }
 
     /// The watermark of `server`, if a log that ends at `last` is below it.
@@ -135,7 +135,7 @@ impl AckWatermarks {
     pub(crate) fn own_commits(&self, server: u16, disk_id: u128, last: Zxid) -> Zxid {
         self.disks
             .get(&server)
-            .filter(|seen| seen.incarnation == disk_id && seen.zxid <= last)
+            .filter(|seen| seen.disk_id == disk_id && seen.zxid <= last)
             .map_or(Zxid::ZERO, |seen| seen.zxid)
     }
 
@@ -162,16 +162,12 @@ impl AckWatermarks {
     /// Notes the `Admit` records of a batch that was appended to the log.
     pub(crate) fn on_append(&mut self, batch: &Batch) {
         for txn in batch.txns() {
-            if let ArchivedOp::Admit {
-                server,
-                incarnation: disk_id,
-            } = &txn.op
-            {
+            if let ArchivedOp::Admit { server, disk_id } = &txn.op {
                 let server = server.to_native();
                 let disk_id = u128::from_le_bytes(*disk_id);
                 self.proposed.push_back(AckWatermark {
                     server,
-                    incarnation: disk_id,
+                    disk_id,
                     zxid: txn.zxid.to_native(),
                 });
             }
@@ -213,7 +209,7 @@ impl AckWatermarks {
     pub(crate) fn send_all(&self, outbox: &mut Outbox, peer: u16) {
         let disks: Vec<AckWatermark> = self.acknowledged().collect();
         if !disks.is_empty() {
-            outbox.send(peer, &PeerMessage::Seen { disks });
+            outbox.send(peer, &PeerMessage::Watermarks { disks });
         }
     }
 
@@ -223,9 +219,9 @@ impl AckWatermarks {
         let last = vote.last();
         let missed = self
             .missed(peer, last)
-            .filter(|seen| seen.incarnation == vote.disk_id || !mutant!(RetiredDiskVotes));
+            .filter(|seen| seen.disk_id == vote.disk_id || !mutant!(RetiredDiskVotes));
         if let Some(seen) = missed.filter(|_| vote.member) {
-            let disk = if seen.incarnation == vote.disk_id {
+            let disk = if seen.disk_id == vote.disk_id {
                 DiskState::RolledBack
             } else {
                 DiskState::Retired
@@ -237,11 +233,11 @@ impl AckWatermarks {
                 ?disk,
                 "a peer's disk lacks acknowledged writes"
             );
-            outbox.send(peer, &PeerMessage::Seen { disks: vec![seen] });
+            outbox.send(peer, &PeerMessage::Watermarks { disks: vec![seen] });
             return disk;
         }
         let replaces = |admission: &AckWatermark| {
-            vote.member && admission.incarnation != vote.disk_id && last < admission.zxid
+            vote.member && admission.disk_id != vote.disk_id && last < admission.zxid
         };
         if self.last_proposed(peer).is_some_and(replaces) && !mutant!(RetiredDiskVotes) {
             DiskState::Retired
@@ -268,7 +264,7 @@ impl ZabContext {
                     server,
                     AckWatermark {
                         server,
-                        incarnation: UNKNOWN_DISK,
+                        disk_id: UNKNOWN_DISK,
                         zxid: Zxid::ZERO,
                     },
                 )
@@ -279,7 +275,7 @@ impl ZabContext {
         if self.me() == 0 && !disks.is_empty() {
             let own = AckWatermark {
                 server: 0,
-                incarnation: self.disk.id(),
+                disk_id: self.disk.id(),
                 zxid: Zxid::ZERO,
             };
             disks.insert(0, own);
@@ -301,7 +297,7 @@ impl ZabContext {
         let has_only_starts = positions.base().zxid == Zxid::ZERO
             && positions.epochs().iter().all(|end| end.zxid.counter() == 0);
         let is_unlisted = |seen: &&AckWatermark| {
-            seen.incarnation != self.disk.id() && !self.voters.is_voter(seen.server)
+            seen.disk_id != self.disk.id() && !self.voters.is_voter(seen.server)
         };
         let first_voters = self
             .watermarks
@@ -322,7 +318,7 @@ impl ZabContext {
         if is_sole {
             self.watermarks.raise(AckWatermark {
                 server: me,
-                incarnation: self.disk.id(),
+                disk_id: self.disk.id(),
                 zxid: self.log.durable().zxid.min(self.log.committed()),
             });
         }
@@ -365,7 +361,7 @@ impl ZabContext {
     }
 
     fn on_own_admission(&mut self, admission: AckWatermark) {
-        if admission.incarnation == self.disk.id() {
+        if admission.disk_id == self.disk.id() {
             self.on_admitted();
         } else if self.disk.is_member()
             && self.watermarks.last_proposed(self.me()).is_none()
@@ -385,7 +381,7 @@ impl ZabContext {
             .filter(|_| self.disk.is_member())
         {
             self.outbox
-                .send(peer, &PeerMessage::Seen { disks: vec![seen] });
+                .send(peer, &PeerMessage::Watermarks { disks: vec![seen] });
         }
     }
 
@@ -426,11 +422,11 @@ impl ZabContext {
                 && !serves
         };
         match disks.iter().find(is_missed).copied() {
-            Some(seen) if seen.incarnation != self.disk.id() && !mutant!(RetiredDiskVotes) => {
+            Some(seen) if seen.disk_id != self.disk.id() && !mutant!(RetiredDiskVotes) => {
                 return self.retire(seen.zxid);
             }
             Some(seen)
-                if seen.incarnation == self.disk.id()
+                if seen.disk_id == self.disk.id()
                     && self
                         .own_rollback()
                         .is_none_or(|known| known.zxid < seen.zxid) =>
@@ -469,8 +465,7 @@ impl ZabContext {
     /// Returns the watermark of this disk if its log ends below it. It comes from a peer, or from a
     /// superblock that is newer than the log.
     fn own_rollback(&self) -> Option<AckWatermark> {
-        let is_own =
-            |seen: &AckWatermark| self.disk.is_member() && seen.incarnation == self.disk.id();
+        let is_own = |seen: &AckWatermark| self.disk.is_member() && seen.disk_id == self.disk.id();
         self.watermarks
             .missed(self.me(), self.log.durable().zxid)
             .filter(is_own)
@@ -481,7 +476,7 @@ impl ZabContext {
     pub(crate) fn report_own_rollback(&mut self, to: impl Fn(u16) -> bool) {
         if let Some(seen) = self.own_rollback() {
             self.outbox
-                .broadcast(&PeerMessage::Seen { disks: vec![seen] }, to);
+                .broadcast(&PeerMessage::Watermarks { disks: vec![seen] }, to);
         }
     }
 
@@ -511,7 +506,7 @@ mod tests {
     fn seen(disk_id: u128, zxid: u64) -> AckWatermark {
         AckWatermark {
             server: 1,
-            incarnation: disk_id,
+            disk_id,
             zxid: Zxid(zxid),
         }
     }

@@ -27,7 +27,7 @@ const NAME: &str = "acknowledged";
 pub(crate) struct AcknowledgedRecord {
     /// The file that holds the record.
     pub file: PathBuf,
-    pub incarnation: u128,
+    pub disk_id: u128,
     pub zxid: Zxid,
     pub data_dir: Option<PathBuf>,
 }
@@ -37,7 +37,7 @@ impl AcknowledgedRecord {
         let text = std::fs::read_to_string(&file).ok()?;
         let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
         Some(AcknowledgedRecord {
-            incarnation: u128::from_str_radix(field("disk ")?, 16).ok()?,
+            disk_id: u128::from_str_radix(field("disk ")?, 16).ok()?,
             zxid: Zxid(u64::from_str_radix(field("zxid ")?, 16).ok()?),
             data_dir: field("path ").map(PathBuf::from),
             file,
@@ -45,10 +45,7 @@ impl AcknowledgedRecord {
     }
 
     fn write(&self) -> io::Result<()> {
-        let mut text = format!(
-            "disk {:032x}\nzxid {:016x}\n",
-            self.incarnation, self.zxid.0
-        );
+        let mut text = format!("disk {:032x}\nzxid {:016x}\n", self.disk_id, self.zxid.0);
         if let Some(path) = &self.data_dir {
             text += &format!("path {}\n", path.display());
         }
@@ -159,7 +156,7 @@ impl FileDisk {
 
         Some(AcknowledgedRecord {
             file: places(configured).find(|file| file.parent().is_some_and(Path::is_dir))?,
-            incarnation: own.incarnation,
+            disk_id: own.disk_id,
             zxid: Zxid(self.acknowledged.durable.load(Ordering::Relaxed)),
             data_dir: in_use.location().filter(|_| is_displaced),
         })

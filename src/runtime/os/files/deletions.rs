@@ -74,7 +74,10 @@ impl FileDisk {
             self.note_deletion(name);
         }
         // A server that waits for a repair of its log has no tree to replace a file from.
-        self.watch_state().expected = recovered.hole.is_none().then_some(recovered.superblock);
+        self.watch_state().expected = recovered
+            .corrupt_range
+            .is_none()
+            .then_some(recovered.superblock);
         Ok(())
     }
 

@@ -108,7 +108,7 @@ fn report_displaced(dir: &LockedDirectory) {
 pub(super) fn holds_only_own_data(path: &Path, own: &Superblock) -> bool {
     let disk = ReadOnlyDisk::new(path, path);
     if let Ok(Some((found, _))) = Superblock::read(&disk) {
-        return found.incarnation == own.incarnation;
+        return found.disk_id == own.disk_id;
     }
 
     disk.list().is_ok_and(|names| {

@@ -149,7 +149,7 @@ impl PeerLinkDriver {
             socket,
             keys,
             tls,
-            incarnation: run_id,
+            run_id,
             ..
         } = link;
         if !self.links.take_link(peer, run_id) {

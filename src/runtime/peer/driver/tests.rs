@@ -55,7 +55,7 @@ struct PeerTestCore {
 fn core(host: IoBackend, server: u16) -> PeerTestCore {
     let config = PeerConnectorConfig {
         server,
-        incarnation: 1,
+        run_id: 1,
         listen: vec!["127.0.0.1:0".parse().unwrap()],
         peers: Vec::new(),
         credentials: SharedPeerCredentials::new(PeerCredentials::of_secret(None)),
@@ -168,7 +168,7 @@ fn keys() -> (SessionKeys, SessionKeys) {
         server,
         cluster: 1,
         has_history: false,
-        incarnation: 1,
+        run_id: 1,
         uses: 1,
         reads: falconer_wire::link_version::CURRENT,
     };
@@ -198,7 +198,7 @@ fn link(peer: u16, socket: TcpStream, keys: SessionKeys) -> PeerLink {
         socket: socket.into(),
         keys,
         tls: None,
-        incarnation: 1,
+        run_id: 1,
         cluster: 1,
     }
 }

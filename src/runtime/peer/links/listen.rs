@@ -229,7 +229,7 @@ fn accept_handshake(
             shared
                 .conflicts()
                 .holders
-                .on_rejected(peer.server, peer.incarnation, address);
+                .on_rejected(peer.server, peer.run_id, address);
             return None;
         }
         Ok(established) => return Some((established, tls)),

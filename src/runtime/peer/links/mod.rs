@@ -60,7 +60,7 @@ pub struct PeerLink {
     /// The TLS session; `None` for plain text.
     pub tls: Option<Box<PeerTlsSession>>,
     /// Differs after every restart of the peer.
-    pub incarnation: u128,
+    pub run_id: u128,
     /// The cluster id that the peer reported.
     pub cluster: u128,
     /// The peer's link version.
@@ -70,7 +70,7 @@ pub struct PeerLink {
 /// Configuration of [`PeerConnector`].
 pub struct PeerConnectorConfig {
     pub server: u16,
-    pub incarnation: u128,
+    pub run_id: u128,
     /// At least one address.
     pub listen: Vec<SocketAddr>,
     /// The other servers in the configuration file.
@@ -145,7 +145,7 @@ const REFUSAL_KEPT: Duration = Duration::from_secs(3);
 /// State shared by the listener, dialler and handshake threads.
 struct ConnectorState {
     server: u16,
-    incarnation: u128,
+    run_id: u128,
     roster: Mutex<Roster>,
     /// The servers that are dialled and accepted, derived from the roster.
     peers: Mutex<Arc<Vec<PeerAddress>>>,
@@ -178,7 +178,7 @@ impl ConnectorState {
             server: self.server,
             cluster,
             has_history,
-            incarnation: self.incarnation,
+            run_id: self.run_id,
             uses: version,
             reads: link_version::CURRENT,
         }
@@ -297,7 +297,7 @@ impl ConnectorState {
             socket: stream.into(),
             keys: established.keys,
             tls: tls.map(Box::new),
-            incarnation: peer.incarnation,
+            run_id: peer.run_id,
             cluster: peer.cluster,
             version: peer.reads,
         });
@@ -354,7 +354,7 @@ impl PeerConnector {
             .map_err(refused)?;
         let shared = Arc::new(ConnectorState {
             server: config.server,
-            incarnation: config.incarnation,
+            run_id: config.run_id,
             roster: Mutex::new(Roster::new(
                 config.server,
                 config.peers,

@@ -37,7 +37,7 @@ fn config(server: u16, peers: &[(u16, u16)], secret: Option<PeerSecretKey>) -> P
     };
     PeerConnectorConfig {
         server,
-        incarnation: 1000 + u128::from(server),
+        run_id: 1000 + u128::from(server),
         listen: vec!["127.0.0.1:0".parse().unwrap()],
         peers: peers.iter().map(address).collect(),
         credentials: SharedPeerCredentials::new(PeerCredentials::of_secret(secret)),
@@ -157,10 +157,10 @@ fn peers_connect_and_reconnect_after_a_lost_link() {
             let mut at_one = one.link();
             let mut at_two = two.link();
             assert_eq!(
-                (at_one.peer, at_one.incarnation, at_one.cluster),
+                (at_one.peer, at_one.run_id, at_one.cluster),
                 (2, 1002, CLUSTER)
             );
-            assert_eq!((at_two.peer, at_two.incarnation), (1, 1001));
+            assert_eq!((at_two.peer, at_two.run_id), (1, 1001));
             assert!(
                 belong_together(&mut at_one, &mut at_two)
                     && belong_together(&mut at_two, &mut at_one)
@@ -230,7 +230,7 @@ fn a_wrong_secret_id_or_cluster_is_rejected_and_a_valid_peer_still_connects() {
         secret("the right one, long enough"),
     ));
     let mut other = config(3, &[(1, one.port())], secret("the right one, long enough"));
-    other.incarnation = 4;
+    other.run_id = 4;
     let (sender, come) = mpsc::channel();
     let links = PeerConnector::start(
         other,

@@ -8,7 +8,6 @@ use falconer_core::sequencer::SequencerConfig;
 use falconer_core::shard::{
     MemoryMeter, SOCKET_BYTES, Shard, ShardAction, ShardConfig, SharedBudgets,
 };
-use falconer_core::tree::TreeState;
 use std::collections::HashMap;
 use std::sync::Arc;
 

@@ -63,7 +63,7 @@ pub enum PeerMessage<'a> {
         granted: bool,
         member: bool,
         /// An operator has told the sender that the ensemble is new.
-        founds: bool,
+        bootstraps: bool,
         cluster: u128,
         promised: u32,
         last: LogPosition,
@@ -72,12 +72,12 @@ pub enum PeerMessage<'a> {
     NewEpoch {
         epoch: u32,
         /// The kind of the message. It is not Raft's term, which is `epoch`.
-        term: EpochKind,
+        kind: EpochKind,
         cluster: u128,
         last: LogPosition,
         /// The sender's membership version.
         members: Zxid,
-        /// The epoch's protocol version. Encoded in the bits above `term`, which are zero in
+        /// The epoch's protocol version. Encoded in the bits above `kind`, which are zero in
         /// releases without versions.
         version: u16,
     },
@@ -90,7 +90,7 @@ pub enum PeerMessage<'a> {
         granted: bool,
         member: bool,
         /// The sender's disk id.
-        incarnation: u128,
+        disk_id: u128,
         promised: u32,
         table: Vec<LogPosition>,
     },
@@ -150,28 +150,28 @@ pub enum PeerMessage<'a> {
         after: Zxid,
         code: ForwardResponseCode,
     },
-    /// The leader steps down. Its successor, `heir`, has the whole log and campaigns first; 0 for
+    /// The leader steps down. Its successor, `successor`, has the whole log and campaigns first; 0 for
     /// any server, and 65535 for server 0.
-    StepDown { heir: u16 },
+    StepDown { successor: u16 },
     /// The sender has persisted its admission and counts towards quorums.
-    Counts { epoch: u32 },
+    Admitted { epoch: u32 },
     /// Acknowledgement watermarks of disks.
-    Seen { disks: Vec<AckWatermark> },
+    Watermarks { disks: Vec<AckWatermark> },
     /// The sender starts or stops relaying this epoch. From the leader: the observer is being
     /// promoted and must replicate directly.
-    Feeds { epoch: u32, on: bool },
+    RelayOffer { epoch: u32, on: bool },
     /// An observer follows this epoch's leader but replicates from `source`. Other fields are as in
     /// `AckEpoch`.
-    FedBy {
+    RelayedBy {
         epoch: u32,
         source: u16,
         member: bool,
-        incarnation: u128,
+        disk_id: u128,
     },
     /// Repair request for a batch that is corrupt in the sender's log.
-    Lacks(MissingBatch),
+    RepairRequest(MissingBatch),
     /// Repair response. Has no batch if the sender lacks it or cannot read it.
-    Lends(MissingBatch, Option<RawBatch>),
+    RepairResponse(MissingBatch, Option<RawBatch>),
 }
 
 /// The outcome carried by an `Answer`.
@@ -259,7 +259,7 @@ impl EncodedPeerMessage {
 
     /// Encodes a repair response.
     pub fn lends(missing: MissingBatch, batch: Option<Arc<Batch>>) -> EncodedPeerMessage {
-        let mut outgoing = EncodedPeerMessage::new(&PeerMessage::Lends(missing, None));
+        let mut outgoing = EncodedPeerMessage::new(&PeerMessage::RepairResponse(missing, None));
         if let Some(batch) = batch {
             outgoing.attach_batch(batch);
         }
@@ -450,7 +450,7 @@ impl<'a> PeerMessage<'a> {
                 round,
                 granted,
                 member,
-                founds,
+                bootstraps,
                 cluster,
                 promised,
                 last,
@@ -459,14 +459,14 @@ impl<'a> PeerMessage<'a> {
                 w.u64(*round);
                 w.flag(*granted);
                 w.flag(*member);
-                w.flag(*founds);
+                w.flag(*bootstraps);
                 w.u128(*cluster);
                 w.u32(*promised);
                 w.position(*last);
             }
             PeerMessage::NewEpoch {
                 epoch,
-                term: kind,
+                kind,
                 cluster,
                 last,
                 members,
@@ -490,7 +490,7 @@ impl<'a> PeerMessage<'a> {
                 attempt,
                 granted,
                 member,
-                incarnation,
+                disk_id,
                 promised,
                 table,
             } => {
@@ -499,7 +499,7 @@ impl<'a> PeerMessage<'a> {
                 w.u64(*attempt);
                 w.flag(*granted);
                 w.flag(*member);
-                w.u128(*incarnation);
+                w.u128(*disk_id);
                 w.u32(*promised);
                 w.u32(table.len() as u32);
                 for p in table {
@@ -615,51 +615,51 @@ impl<'a> PeerMessage<'a> {
                 w.u8(kind);
                 w.u32(value as u32);
             }
-            PeerMessage::StepDown { heir: successor } => {
+            PeerMessage::StepDown { successor } => {
                 w.kind(FrameKind::StepDown);
                 w.u16(*successor);
             }
-            PeerMessage::Counts { epoch } => {
-                w.kind(FrameKind::Counts);
+            PeerMessage::Admitted { epoch } => {
+                w.kind(FrameKind::Admitted);
                 w.u32(*epoch);
             }
-            PeerMessage::Seen { disks } => {
-                w.kind(FrameKind::Seen);
+            PeerMessage::Watermarks { disks } => {
+                w.kind(FrameKind::Watermarks);
                 w.u32(disks.len() as u32);
                 for AckWatermark {
                     server,
-                    incarnation,
+                    disk_id,
                     zxid,
                 } in disks
                 {
                     w.u16(*server);
-                    w.u128(*incarnation);
+                    w.u128(*disk_id);
                     w.zxid(*zxid);
                 }
             }
-            PeerMessage::Feeds { epoch, on } => {
-                w.kind(FrameKind::Feeds);
+            PeerMessage::RelayOffer { epoch, on } => {
+                w.kind(FrameKind::RelayOffer);
                 w.u32(*epoch);
                 w.flag(*on);
             }
-            PeerMessage::FedBy {
+            PeerMessage::RelayedBy {
                 epoch,
                 source,
                 member,
-                incarnation,
+                disk_id,
             } => {
-                w.kind(FrameKind::FedBy);
+                w.kind(FrameKind::RelayedBy);
                 w.u32(*epoch);
                 w.u16(*source);
                 w.flag(*member);
-                w.u128(*incarnation);
+                w.u128(*disk_id);
             }
-            PeerMessage::Lacks(missing) => {
-                w.kind(FrameKind::Lacks);
+            PeerMessage::RepairRequest(missing) => {
+                w.kind(FrameKind::RepairRequest);
                 w.missing(*missing);
             }
-            PeerMessage::Lends(missing, batch) => {
-                w.kind(FrameKind::Lends);
+            PeerMessage::RepairResponse(missing, batch) => {
+                w.kind(FrameKind::RepairResponse);
                 w.missing(*missing);
                 w.0.extend_from_slice(batch.as_ref().map_or(&[], RawBatch::bytes));
             }
@@ -707,7 +707,9 @@ impl<'a> PeerMessage<'a> {
                 round,
                 batch: Some(batch),
             }),
-            PeerMessage::Lends(missing, None) => Ok(PeerMessage::Lends(missing, Some(batch))),
+            PeerMessage::RepairResponse(missing, None) => {
+                Ok(PeerMessage::RepairResponse(missing, Some(batch)))
+            }
             _ => Err(PeerDecodeError::Shape),
         }
     }
@@ -754,7 +756,7 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
             round: r.u64()?,
             granted: r.flag()?,
             member: r.flag()?,
-            founds: r.flag()?,
+            bootstraps: r.flag()?,
             cluster: r.u128()?,
             promised: r.u32()?,
             last: r.position()?,
@@ -765,7 +767,7 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
             let cluster = r.u128()?;
             PeerMessage::NewEpoch {
                 epoch,
-                term: kind,
+                kind,
                 cluster,
                 last: r.position()?,
                 members: r.zxid()?,
@@ -777,7 +779,7 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
             attempt: r.u64()?,
             granted: r.flag()?,
             member: r.flag()?,
-            incarnation: r.u128()?,
+            disk_id: r.u128()?,
             promised: r.u32()?,
             table: decode_table(r)?,
         },
@@ -847,35 +849,37 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
                 code,
             }
         }
-        FrameKind::StepDown => PeerMessage::StepDown { heir: r.u16()? },
-        FrameKind::Counts => PeerMessage::Counts { epoch: r.u32()? },
-        FrameKind::Seen => {
+        FrameKind::StepDown => PeerMessage::StepDown {
+            successor: r.u16()?,
+        },
+        FrameKind::Admitted => PeerMessage::Admitted { epoch: r.u32()? },
+        FrameKind::Watermarks => {
             let count = r.count(26)?;
             let disk = |_| {
                 Ok(AckWatermark {
                     server: r.u16()?,
-                    incarnation: r.u128()?,
+                    disk_id: r.u128()?,
                     zxid: r.zxid()?,
                 })
             };
-            PeerMessage::Seen {
+            PeerMessage::Watermarks {
                 disks: (0..count)
                     .map(disk)
                     .collect::<Result<_, PeerDecodeError>>()?,
             }
         }
-        FrameKind::Feeds => PeerMessage::Feeds {
+        FrameKind::RelayOffer => PeerMessage::RelayOffer {
             epoch: r.u32()?,
             on: r.flag()?,
         },
-        FrameKind::FedBy => PeerMessage::FedBy {
+        FrameKind::RelayedBy => PeerMessage::RelayedBy {
             epoch: r.u32()?,
             source: r.u16()?,
             member: r.flag()?,
-            incarnation: r.u128()?,
+            disk_id: r.u128()?,
         },
-        FrameKind::Lacks => PeerMessage::Lacks(r.missing()?),
-        FrameKind::Lends => PeerMessage::Lends(r.missing()?, r.batch()),
+        FrameKind::RepairRequest => PeerMessage::RepairRequest(r.missing()?),
+        FrameKind::RepairResponse => PeerMessage::RepairResponse(r.missing()?, r.batch()),
         kind => return Err(PeerDecodeError::Kind(kind as u8)),
     })
 }

@@ -37,14 +37,14 @@ fn samples() -> Vec<PeerMessage<'static>> {
             round: 9,
             granted: true,
             member: false,
-            founds: true,
+            bootstraps: true,
             cluster: 3,
             promised: 4,
             last: p(2),
         },
         PeerMessage::NewEpoch {
             epoch: 5,
-            term: EpochKind::Bootstrap,
+            kind: EpochKind::Bootstrap,
             cluster: 1 << 100,
             last: p(1),
             members: Zxid(7),
@@ -52,7 +52,7 @@ fn samples() -> Vec<PeerMessage<'static>> {
         },
         PeerMessage::NewEpoch {
             epoch: 5,
-            term: EpochKind::Vote,
+            kind: EpochKind::Vote,
             cluster: 1 << 100,
             last: p(1),
             members: Zxid(7),
@@ -63,7 +63,7 @@ fn samples() -> Vec<PeerMessage<'static>> {
             attempt: 6,
             granted: true,
             member: true,
-            incarnation: 7,
+            disk_id: 7,
             promised: 5,
             table: vec![p(1), p(2)],
         },
@@ -132,34 +132,34 @@ fn samples() -> Vec<PeerMessage<'static>> {
             after: Zxid(4),
             code: refused,
         },
-        PeerMessage::StepDown { heir: 3 },
-        PeerMessage::Counts { epoch: 5 },
-        PeerMessage::Seen {
+        PeerMessage::StepDown { successor: 3 },
+        PeerMessage::Admitted { epoch: 5 },
+        PeerMessage::Watermarks {
             disks: vec![
                 AckWatermark {
                     server: 3,
-                    incarnation: 1 << 90,
+                    disk_id: 1 << 90,
                     zxid: Zxid(8),
                 },
                 AckWatermark {
                     server: 4,
-                    incarnation: 1,
+                    disk_id: 1,
                     zxid: Zxid(9),
                 },
             ],
         },
-        PeerMessage::Lacks(MissingBatch {
+        PeerMessage::RepairRequest(MissingBatch {
             before: Zxid(8),
             chain: 1 << 90,
         }),
-        PeerMessage::Lends(
+        PeerMessage::RepairResponse(
             MissingBatch {
                 before: Zxid(8),
                 chain: 1 << 90,
             },
             None,
         ),
-        PeerMessage::Lends(
+        PeerMessage::RepairResponse(
             MissingBatch {
                 before: Zxid(8),
                 chain: 1 << 90,
@@ -189,7 +189,7 @@ fn short_and_long_frames_are_refused() {
             PeerMessage::SnapshotChunk { .. }
                 | PeerMessage::Append { .. }
                 | PeerMessage::Forward { .. }
-                | PeerMessage::Lends(..)
+                | PeerMessage::RepairResponse(..)
         );
         for len in 4..bytes.len() - if open_ended { 11 } else { 0 } {
             assert!(
@@ -346,13 +346,13 @@ impl MessageFields {
                 round: a,
                 granted,
                 member,
-                founds: d.is_multiple_of(2),
+                bootstraps: d.is_multiple_of(2),
                 cluster,
                 promised: c as u32,
                 last: position,
             },
             3 => {
-                let term = [
+                let kind = [
                     EpochKind::Vote,
                     EpochKind::Bootstrap,
                     EpochKind::Established,
@@ -360,7 +360,7 @@ impl MessageFields {
                 ][usize::from(self.choice % 4)];
                 PeerMessage::NewEpoch {
                     epoch,
-                    term,
+                    kind,
                     cluster,
                     last: position,
                     members: zxid,
@@ -372,7 +372,7 @@ impl MessageFields {
                 attempt: c,
                 granted,
                 member,
-                incarnation: 7 << 70,
+                disk_id: 7 << 70,
                 promised: d as u32,
                 table: self.table(),
             },
@@ -449,23 +449,25 @@ impl MessageFields {
                     code,
                 }
             }
-            14 => PeerMessage::StepDown { heir: a as u16 },
-            15 => PeerMessage::Counts { epoch },
-            16 => PeerMessage::Seen {
+            14 => PeerMessage::StepDown {
+                successor: a as u16,
+            },
+            15 => PeerMessage::Admitted { epoch },
+            16 => PeerMessage::Watermarks {
                 disks: bytes
                     .iter()
                     .map(|byte| AckWatermark {
                         server: c as u16,
-                        incarnation: chain,
+                        disk_id: chain,
                         zxid: Zxid(b ^ u64::from(*byte)),
                     })
                     .collect(),
             },
-            17 => PeerMessage::Lacks(MissingBatch {
+            17 => PeerMessage::RepairRequest(MissingBatch {
                 before: zxid,
                 chain,
             }),
-            18 => PeerMessage::Lends(
+            18 => PeerMessage::RepairResponse(
                 MissingBatch {
                     before: zxid,
                     chain,
