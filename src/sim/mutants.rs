@@ -231,6 +231,10 @@ pub const MUTANTS: &[(&str, &str)] = &[
         "requests are resubmitted to a leader that may still have them queued",
     ),
     (
+        "ResendsBeforeCommit",
+        "withdrawn requests are resubmitted before the log shows which of them were executed",
+    ),
+    (
         "NamesLeaderTooEarly",
         "a leadership transfer succeeds before its target leads",
     ),

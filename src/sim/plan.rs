@@ -251,6 +251,9 @@ pub struct RunPlan {
     /// The servers have leader priorities.
     #[serde(default, skip_serializing_if = "is_default")]
     pub priorities: bool,
+    /// Servers advertise the oldest link version that they accept.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub oldest_links: bool,
     /// Clients give up on a silent server, as stock clients do.
     #[serde(default, skip_serializing_if = "is_default")]
     pub read_timeouts: bool,
@@ -282,6 +285,8 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 const KINDS: usize = 21;
 /// The seeds with this remainder by 16 have leader priorities.
 const PRIORITY_SEEDS: u64 = 11;
+/// The seeds with this remainder by 16 have the oldest link version.
+const OLDEST_LINK_SEEDS: u64 = 4;
 /// The seeds with this remainder by 9 run in Keeper's mode.
 const KEEPER_SEEDS: u64 = 5;
 
@@ -323,6 +328,7 @@ impl RunPlan {
             scrubs: false,
             keeper_mode: false,
             priorities: false,
+            oldest_links: false,
             read_timeouts: false,
             half_open: false,
             leaderless_ms: None,
@@ -372,6 +378,7 @@ impl RunPlan {
             founded: voters > 1 && rng.chance(20),
             tunes: true,
             adaptive_window: true,
+            oldest_links: seed % 16 == OLDEST_LINK_SEEDS,
             read_timeouts: true,
             keeper_mode: seed % 9 == KEEPER_SEEDS,
             ..RunPlan::plain(seed)

@@ -92,7 +92,7 @@ impl SequencerContext {
                 config.peak_bytes_max,
             ),
             parked: ParkedRequests::default(),
-            in_flight: RequestsInFlight::new(zab.server(), config.boot),
+            in_flight: RequestsInFlight::new(zab.server(), config.boot, zab.committed()),
             owners: SessionOwners::default(),
             clients: ClientIdentities::default(),
             expiry: ExpiryBacklog::None,

@@ -39,6 +39,11 @@ impl Zab {
         self.cx.do_all_read(version)
     }
 
+    /// Returns the version that `peer` has advertised, or 0 if it is not connected.
+    pub(crate) fn link_version(&self, peer: u16) -> u16 {
+        self.cx.outbox.version_of(peer)
+    }
+
     pub fn role_status(&self) -> RoleStatus {
         self.role.status()
     }

@@ -79,6 +79,7 @@ impl World {
     pub(super) fn link_version(&self, server: u16) -> u16 {
         match self.reads(server) {
             data_format::FIRST => data_format::FIRST,
+            _ if self.plan.oldest_links => link_version::OLDEST,
             _ => link_version::CURRENT,
         }
     }

@@ -75,6 +75,7 @@ const RAREST: &[&str] = &[
     "promoted observer recalled from its relay",
     "reconfiguration blocked by lost disks",
     "requests in flight abandoned because the same server leads again",
+    "requests in flight withdrawn from the same leader",
     "requests in flight abandoned after two leader crashes",
     "restore refused for lack of memory",
     "server restarts to load a peer snapshot",
@@ -216,6 +217,47 @@ fn a_new_leader_that_hangs_has_a_fresh_lease() {
             !hits.contains_key("clients disconnected because the lease expired"),
             "seed {seed}: {hits:?}"
         );
+    }
+}
+
+/// The leader closes its link to the paused follower, which then finds the same leader again.
+#[test]
+fn a_follower_that_rejoins_its_leader_keeps_its_writers() {
+    let abandons = |seed, oldest_links| {
+        falconer_wire::marks::take_hits();
+        let world = World::new(RunPlan {
+            // These clients request no leadership transfer.
+            focus: WorkloadFocus::Registers,
+            clients: 8,
+            duration_ms: 4000,
+            oldest_links,
+            ..RunPlan::plain(seed)
+        });
+        let mut has_paused = false;
+        run_observed(world, |world| {
+            let Some(leader) = world
+                .fault_target(0)
+                .filter(|_| !has_paused && world.now_ms() >= 1000)
+            else {
+                return;
+            };
+            has_paused = true;
+            let follower = leader % 3 + 1;
+            world.machine(follower).paused_until_us = world.now_us + 2_000_000;
+            world.inject(Fault::Reset {
+                a: leader,
+                b: follower,
+            });
+        });
+        falconer_wire::marks::take_hits().contains_key("requests in flight abandoned")
+    };
+
+    assert!(
+        (0..6).any(|seed| abandons(seed, true)),
+        "no request was in flight"
+    );
+    for seed in 0..6 {
+        assert!(!abandons(seed, false), "seed {seed}");
     }
 }
 

@@ -7,6 +7,7 @@ use super::server_lists::ListAnnouncement;
 use crate::integrity::DigestMessage;
 use crate::sequencer::Sequencer;
 use crate::sequencer::context::Now;
+use crate::sequencer::routing::withdrawal::Withdrawal;
 use crate::sequencer::session::lease::LeaseRequest;
 use crate::tree::TreeView;
 use crate::zab::frame_kind::FrameKind;
@@ -14,8 +15,7 @@ use crate::zab::message::{PeerDecodeError, PeerMessage};
 use crate::zab::priority::PriorityAnnouncement;
 use falconer_wire::raw_batch::RawBatch;
 
-/// One decoded frame. [`PeerMessage`] is released and cannot grow, so a new kind gets a variant
-/// here.
+/// One decoded frame.
 #[derive(PartialEq, Debug)]
 pub enum LinkFrame<'a> {
     /// Elections, replication and forwarded requests.
@@ -29,6 +29,8 @@ pub enum LinkFrame<'a> {
     LeaderPriority(PriorityAnnouncement),
     LeaseRequest(LeaseRequest),
     LeaseGrant(LeaseRequest),
+    Withdraw(Withdrawal),
+    Withdrawn(Withdrawal),
 }
 
 impl<'a> LinkFrame<'a> {
@@ -53,6 +55,8 @@ impl<'a> LinkFrame<'a> {
             }
             FrameKind::LeaseRequest => LeaseRequest::decode(fields).map(LinkFrame::LeaseRequest),
             FrameKind::LeaseGrant => LeaseRequest::decode(fields).map(LinkFrame::LeaseGrant),
+            FrameKind::Withdraw => Withdrawal::decode(fields).map(LinkFrame::Withdraw),
+            FrameKind::Withdrawn => Withdrawal::decode(fields).map(LinkFrame::Withdrawn),
             _ => PeerMessage::decode(frame).map(LinkFrame::Message),
         }
     }
@@ -97,6 +101,8 @@ impl Sequencer {
             LinkFrame::LeaderPriority(priority) => self.cx.zab.on_priority(peer, priority),
             LinkFrame::LeaseRequest(request) => self.on_lease_request(peer, request, now_ms),
             LinkFrame::LeaseGrant(grant) => self.on_lease_grant(grant),
+            LinkFrame::Withdraw(request) => self.on_withdraw(peer, request),
+            LinkFrame::Withdrawn(confirmation) => self.on_withdrawn(peer, confirmation),
         }
         Some(())
     }
@@ -126,14 +132,14 @@ impl Sequencer {
 mod tests {
     use super::*;
 
-    /// The bytes are those of docs/internals/peer-protocol.md, which earlier releases send.
+    /// The bytes are those of docs/internals/peer-protocol.md.
     #[test]
     fn frames_keep_their_kinds() {
         let decode = |kind: u8, fields: &[u8]| {
             let frame = [&[kind], fields].concat();
             LinkFrame::decode(&frame, None).map(|frame| format!("{frame:?}"))
         };
-        let frames: [(u8, &[u8], &str); 9] = [
+        let frames: [(u8, &[u8], &str); 11] = [
             (15, &[0; 4], "Message(Admitted"),
             (21, b"\x01server.1=a:1:2\0", "ServerList"),
             (29, &[0; 16], "MemoryLimits"),
@@ -143,6 +149,8 @@ mod tests {
             (43, &[0; 5], "LeaderPriority"),
             (44, &[0; 16], "LeaseRequest"),
             (45, &[0; 16], "LeaseGrant"),
+            (46, &[0; 16], "Withdraw("),
+            (47, &[0; 16], "Withdrawn("),
         ];
         for (kind, fields, name) in frames {
             assert!(decode(kind, fields).unwrap().starts_with(name), "{kind}");

@@ -176,6 +176,7 @@ impl Sequencer {
         }
 
         self.report_to_leader(now_ms);
+        self.confirm_withdrawals();
         self.send_ahead(now_ms);
         for (peer, message) in self.cx.lists.announce(self.cx.zab.logged_members()) {
             self.cx.outbox.send_to_peer(peer, message);
@@ -265,6 +266,7 @@ impl Sequencer {
             self.cx.on_members_committed(members);
         }
         self.cx.outbox.push(SequencerEffect::Publish(batch));
+        self.finish_withdrawal();
     }
 
     /// Passes the admissions that were replayed into `state` at startup to the replication layer.
@@ -321,6 +323,7 @@ impl Sequencer {
     /// Reports that the snapshot is installed and every shard has switched to its state.
     pub fn installed(&mut self, pointer: SnapshotPointer, now_ms: u64) {
         self.cx.in_flight.forwarded.clear();
+        self.cx.in_flight.published = pointer.position.zxid;
         self.held.clear();
         // Clients were disconnected. Their latest requests must not be executed without the earlier
         // ones.

@@ -8,6 +8,7 @@ use super::responses::BarrierResponse;
 use crate::id_map::IdMap;
 use crate::sequencer::context::{Now, SequencerContext};
 use crate::sequencer::ensemble::members::PendingReconfig;
+use crate::sequencer::routing::withdrawal::Withdrawal;
 use crate::sequencer::session::deadlines::SessionDeadlines;
 use crate::sequencer::session::lease::PendingGrants;
 use crate::zab::RoleStatus;
@@ -15,7 +16,7 @@ use falconer_wire::members::Members;
 use falconer_wire::mutant;
 use falconer_wire::txn::{Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 /// How far a leader has started its epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,6 +49,8 @@ pub(crate) struct Leader {
     pub replacing: Option<Zxid>,
     /// The origin of the leadership transfer request in progress.
     pub transfer: Option<Origin>,
+    /// The withdrawals that are not confirmed yet, by follower.
+    pub withdrawals: BTreeMap<u16, Withdrawal>,
 }
 
 impl Leader {
@@ -108,6 +111,7 @@ impl Leader {
                 requested: None,
                 replacing: None,
                 transfer: None,
+                withdrawals: BTreeMap::new(),
             }),
         };
 

@@ -54,6 +54,11 @@ impl Leader {
         });
     }
 
+    pub(crate) fn drop_responses_to(&mut self, server: u16) {
+        self.barriers
+            .retain(|response| response.origin.server != server);
+    }
+
     /// Releases the responses whose barrier is confirmed, and all that precede transaction
     /// `before`, whose commit also proves the barrier.
     pub(crate) fn release_responses(&mut self, cx: &mut SequencerContext, before: Option<Zxid>) {

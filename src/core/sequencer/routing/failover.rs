@@ -6,7 +6,7 @@ use crate::sequencer::Sequencer;
 use crate::sequencer::context::SequencerContext;
 use crate::sequencer::leader::leadership::Leader;
 use crate::zab::RoleChange;
-use falconer_wire::mutant;
+use falconer_wire::{link_version, mutant};
 
 impl Sequencer {
     pub(crate) fn on_role_change(&mut self, change: RoleChange, now_ms: u64) {
@@ -94,37 +94,42 @@ impl SequencerContext {
     }
 
     /// Called once this server has the history of `leader`. Requests missing from it were never
-    /// executed and are resubmitted before all others. If the same remote server leads again, it
-    /// may still have them queued, so they are abandoned instead.
+    /// executed, unless the same remote server leads again and still has them queued.
     pub(crate) fn resume(&mut self, leader: u16) {
-        if !self.in_flight.undecided.is_empty() {
-            if self.in_flight.last_leader == leader
-                && leader != self.server()
-                && !mutant!(AskedAgainTooSoon)
-            {
-                falconer_wire::mark!(
-                    "requests in flight abandoned because the same server leads again"
-                );
-                self.abandon_in_flight();
-            } else if self.in_flight.undecided.has_exhausted_resends()
-                && !mutant!(ResendsWithoutLimit)
-            {
-                falconer_wire::mark!("requests in flight abandoned after two leader crashes");
-                tracing::warn!(
-                    "two leaders in a row failed with the same request in flight; failing it instead of resending it"
-                );
-                self.abandon_in_flight();
-            } else {
-                falconer_wire::mark!("requests in flight resubmitted to the next leader");
-                let requests = self.in_flight.undecided.take(
-                    self.server(),
-                    self.config.boot,
-                    self.zab.version(),
-                );
-                self.parked.push_front(requests);
-            }
+        let last_leader = std::mem::replace(&mut self.in_flight.last_leader, leader);
+        if self.in_flight.undecided.is_empty() {
+            return;
         }
-        self.in_flight.last_leader = leader;
+
+        if last_leader != leader || leader == self.server() || mutant!(AskedAgainTooSoon) {
+            self.resubmit_undecided();
+        } else if self.zab.link_version(leader) >= link_version::WITHDRAWALS {
+            self.withdraw_requests(leader);
+        } else {
+            falconer_wire::mark!(
+                "requests in flight abandoned because the same server leads again"
+            );
+            self.abandon_in_flight();
+        }
+    }
+
+    /// Queues the undecided requests before all others. No leader may have executed them, or still
+    /// hold them.
+    pub(super) fn resubmit_undecided(&mut self) {
+        if self.in_flight.undecided.has_exhausted_resends() && !mutant!(ResendsWithoutLimit) {
+            falconer_wire::mark!("requests in flight abandoned after two leader crashes");
+            tracing::warn!(
+                "two leaders in a row failed with the same request in flight; failing it instead of resending it"
+            );
+            return self.abandon_in_flight();
+        }
+
+        falconer_wire::mark!("requests in flight resubmitted to the next leader");
+        let requests =
+            self.in_flight
+                .undecided
+                .take(self.server(), self.config.boot, self.zab.version());
+        self.parked.push_front(requests);
     }
 
     fn on_leader_found(&mut self, is_leader: bool) {

@@ -6,6 +6,7 @@
 //! executed. `waiting` has both queues.
 
 use super::waiting::{ForwardedRequests, UndecidedRequests};
+use super::withdrawal::WithdrawalProgress;
 use crate::handoff::message::{SequencerResponse, ToSequencer, op};
 use crate::sequencer::outbox::{Outbox, ShardResponse};
 use falconer_wire::batch::Batch;
@@ -27,10 +28,13 @@ pub(crate) struct RequestsInFlight {
     pub tentative: VecDeque<ShardResponse>,
     /// The most recent leader.
     pub last_leader: u16,
+    pub withdrawal: WithdrawalProgress,
+    /// The last zxid that has been compared with the undecided requests.
+    pub published: Zxid,
 }
 
 impl RequestsInFlight {
-    pub(crate) fn new(server: u16, boot: u32) -> RequestsInFlight {
+    pub(crate) fn new(server: u16, boot: u32, published: Zxid) -> RequestsInFlight {
         RequestsInFlight {
             server,
             boot,
@@ -38,6 +42,8 @@ impl RequestsInFlight {
             undecided: Default::default(),
             tentative: Default::default(),
             last_leader: 0,
+            withdrawal: Default::default(),
+            published,
         }
     }
 
@@ -68,6 +74,7 @@ impl RequestsInFlight {
 
     pub(crate) fn on_leader_lost(&mut self, has_crashed: bool) {
         self.tentative.clear();
+        self.withdrawal.on_leader_lost();
         if has_crashed {
             self.forwarded.on_leader_crash();
         }
@@ -133,6 +140,7 @@ impl RequestsInFlight {
     /// Resolves undecided requests that appear in the batch, and reconstructs the lost responses
     /// that preceded them.
     pub(crate) fn resolve_undecided(&mut self, batch: &Batch, outbox: &mut Outbox) {
+        self.published = batch.position().zxid;
         if self.undecided.is_empty() || mutant!(RequestsHappenTwice) {
             return;
         }

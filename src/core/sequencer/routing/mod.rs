@@ -7,3 +7,4 @@ pub(super) mod held;
 pub(super) mod in_flight;
 pub(super) mod requests;
 pub(super) mod waiting;
+pub(super) mod withdrawal;

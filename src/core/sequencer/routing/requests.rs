@@ -42,9 +42,7 @@ impl Sequencer {
         }
 
         // A request must not overtake parked ones, which may be from the same connection.
-        if let RoleStatus::Following { serving: true, .. } = self.cx.zab.role_status()
-            && self.cx.parked.is_empty()
-        {
+        if self.cx.forwards() && self.cx.parked.is_empty() {
             self.cx.forward(&mut self.local, &origin, submit, now.state);
             return self.drain_zab_effects(now.ms);
         }
@@ -66,10 +64,7 @@ impl Sequencer {
     /// Orders or forwards parked requests for as long as that is possible.
     pub(crate) fn unpark(&mut self, now: Now<'_>) {
         while !self.cx.parked.is_empty() {
-            let forwards = matches!(
-                self.cx.zab.role_status(),
-                RoleStatus::Following { serving: true, .. }
-            );
+            let forwards = self.cx.forwards();
             let orders = self.proposes() && self.cx.has_proposal_capacity();
             let can_proceed = forwards || orders;
             if !self.cx.has_forward_capacity() || !can_proceed {
@@ -158,6 +153,13 @@ impl Leader {
 }
 
 impl SequencerContext {
+    /// Returns whether this server may forward requests to a leader.
+    fn forwards(&self) -> bool {
+        let role = self.zab.role_status();
+        matches!(role, RoleStatus::Following { serving: true, .. })
+            && !self.in_flight.withdrawal.is_running()
+    }
+
     /// Forwards a local request, with the client's identities if this leader has not received them
     /// yet.
     fn forward(

@@ -70,6 +70,9 @@ declare_kinds! {
     LeaderPriority = 43, Bulk;
     LeaseRequest = 44, Urgent;
     LeaseGrant = 45, Urgent;
+    // Bulk, so that it does not overtake the requests that it withdraws.
+    Withdraw = 46, Bulk;
+    Withdrawn = 47, Bulk;
     // Frames that the link consumes: status queries, and the wrapping of other frames.
     StatusQuery = 22, Bulk;
     StatusResponse = 23, Bulk;
