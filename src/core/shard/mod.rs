@@ -176,6 +176,7 @@ impl Shard {
             });
         }
         self.unpark_handshakes();
+        self.close_overdue_handshakes();
         for id in self.cx.sessions.expire_read_only(&self.cx.conns, now_ms) {
             self.with_conn(id, |shard, conn| shard.cx.close(conn));
         }

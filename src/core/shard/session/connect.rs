@@ -19,6 +19,12 @@ use falconer_wire::record::ConnectRequest;
 use falconer_wire::response;
 use std::fmt::Display;
 
+/// Returns how long a server without a quorum holds a handshake. The client needs the rest of its
+/// timeout to reach another server.
+fn hold_without_quorum_ms(timeout_ms: i32) -> u64 {
+    (timeout_ms as u64 / 8).min(1000)
+}
+
 impl Handshakes {
     /// Handles the first frame of a connection.
     pub(crate) fn on_connect_request(
@@ -51,6 +57,14 @@ impl Handshakes {
                 self.accept_read_only(cx, conn, request)
             }
             Some(request) if !cx.lease.covers(request.timeout_ms) => cx.close(conn),
+            // In the pipeline, it could move the session long after the client has gone elsewhere.
+            Some(request) if cx.open && cx.needs_quorum_for_handshakes() => {
+                conn.phase = ConnPhase::Parked {
+                    until_ms: cx.now_ms + hold_without_quorum_ms(request.timeout_ms),
+                    request,
+                };
+                self.park(conn.id, request.last_zxid_seen);
+            }
             // The client would otherwise see the tree go back in time.
             Some(request) if cx.open && request.last_zxid_seen > cx.state.applied() => {
                 conn.phase = ConnPhase::Parked {
@@ -74,7 +88,8 @@ impl Handshakes {
             password,
             ..
         } = request;
-        self.begin_attaching(conn, session);
+        let until_ms = cx.now_ms + hold_without_quorum_ms(timeout_ms);
+        self.begin_attaching(conn, session, until_ms);
         conn.timeout_ms = timeout_ms;
         conn.read_only_field = request.read_only_field;
 
@@ -195,6 +210,11 @@ impl Handshakes {
 }
 
 impl ShardContext {
+    /// Returns whether the quorum is lost, and no session can be opened without it.
+    fn needs_quorum_for_handshakes(&self) -> bool {
+        self.quorum_lost && !self.config.local_sessions
+    }
+
     pub(crate) fn close_at_session_limit(&mut self, conn: &mut ClientConn, limit: impl Display) {
         self.close_at_limit(
             conn,
@@ -217,22 +237,39 @@ impl ShardContext {
 }
 
 impl Shard {
-    /// Resumes handshakes whose zxid has been applied. Closes those that timed out without a
-    /// response, so that the client tries another server.
+    /// Resumes handshakes whose zxid has been applied, if there is a quorum. Closes those that timed
+    /// out without a response, so that the client tries another server.
     pub(crate) fn unpark_handshakes(&mut self) {
         for (zxid, id) in self.handshakes.take_parked() {
             self.with_conn(id, |shard, conn| {
-                let ConnPhase::Parked { until_ms, request } = conn.phase else { return };
-                if zxid <= shard.cx.state.applied() {
-                    shard.handshakes.attach(&mut shard.cx, conn, request);
-                } else if until_ms <= shard.cx.now_ms {
+                let ConnPhase::Parked { until_ms, request } = conn.phase else {
+                    return;
+                };
+                let is_ahead = zxid > shard.cx.state.applied();
+                if !is_ahead && !shard.cx.needs_quorum_for_handshakes() {
+                    return shard.handshakes.attach(&mut shard.cx, conn, request);
+                }
+                if shard.cx.now_ms < until_ms {
+                    return shard.handshakes.park(id, zxid);
+                }
+
+                // The other servers may well have moved on without one that is cut off.
+                if !shard.cx.quorum_lost {
                     tracing::info!(address = %conn.peer, %zxid, "closing connection: client saw a newer zxid");
                     shard.cx.metrics.on_future_client(zxid, shard.cx.now_ms);
-                    shard.cx.close(conn);
-                } else {
-                    shard.handshakes.park(id, zxid);
                 }
+                shard.cx.close(conn);
             });
+        }
+    }
+
+    /// Closes the connections whose handshake waits in the pipeline for a quorum that is lost.
+    pub(crate) fn close_overdue_handshakes(&mut self) {
+        if !self.cx.quorum_lost {
+            return;
+        }
+        for id in self.handshakes.overdue(self.cx.now_ms) {
+            self.with_conn(id, |shard, conn| shard.cx.close(conn));
         }
     }
 
@@ -248,6 +285,7 @@ impl Shard {
         self.cx.quorum_lost = is_lost;
         if self.cx.is_writable() {
             self.close_where(ClientConn::is_read_only);
+            self.unpark_handshakes();
         }
         let is_stuck = |conn: &&ClientConn| {
             is_lost

@@ -5,7 +5,7 @@ use crate::conn_id::ConnId;
 use crate::shard::connection::conn::{ClientConn, ConnPhase};
 use crate::shard::connection::connection_table::ConnectionTable;
 use falconer_wire::zxid::Zxid;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 /// Maximum handshakes per shard in the pipeline. Established sessions queue behind these and those
 /// of all other shards and servers.
@@ -20,8 +20,9 @@ pub(crate) struct Handshakes {
     deadlines: VecDeque<(u64, ConnId)>,
     /// Connections in phase `Parked`, each with the zxid that it waits for.
     parked: Vec<(Zxid, ConnId)>,
-    /// Connections in phase `Attaching`, and the number of those that resume a session.
-    attaching: BTreeSet<ConnId>,
+    /// Connections in phase `Attaching`, each with the time until which it may wait without a quorum.
+    attaching: BTreeMap<ConnId, u64>,
+    /// The number of those that resume a session.
     resuming: usize,
 }
 
@@ -55,7 +56,7 @@ impl Handshakes {
     }
 
     /// `session` is 0 for a new session.
-    pub(crate) fn begin_attaching(&mut self, conn: &mut ClientConn, session: i64) {
+    pub(crate) fn begin_attaching(&mut self, conn: &mut ClientConn, session: i64, until_ms: u64) {
         assert!(
             matches!(conn.phase, ConnPhase::Handshake | ConnPhase::Parked { .. }),
             "handshake in phase {:?}",
@@ -63,13 +64,22 @@ impl Handshakes {
         );
         conn.phase = ConnPhase::Attaching;
         conn.session = session;
-        self.attaching.insert(conn.id);
+        self.attaching.insert(conn.id, until_ms);
         self.resuming += usize::from(session != 0);
+    }
+
+    /// Returns the handshakes in the pipeline that may no longer wait without a quorum.
+    pub(crate) fn overdue(&self, now_ms: u64) -> Vec<ConnId> {
+        let overdue = self
+            .attaching
+            .iter()
+            .filter(|(_, until_ms)| **until_ms <= now_ms);
+        overdue.map(|(id, _)| *id).collect()
     }
 
     /// Ends the connection's handshake, if that is in the pipeline.
     pub(crate) fn end_attaching(&mut self, conn: &ClientConn) {
-        if self.attaching.remove(&conn.id) {
+        if self.attaching.remove(&conn.id).is_some() {
             self.resuming -= usize::from(conn.session != 0);
         }
     }
