@@ -254,6 +254,9 @@ pub struct RunPlan {
     /// Servers advertise the oldest link version that they accept.
     #[serde(default, skip_serializing_if = "is_default")]
     pub oldest_links: bool,
+    /// The servers have a peer secret, so each accepts servers that it does not list.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub shares_secret: bool,
     /// Clients give up on a silent server, as stock clients do.
     #[serde(default, skip_serializing_if = "is_default")]
     pub read_timeouts: bool,
@@ -329,6 +332,7 @@ impl RunPlan {
             keeper_mode: false,
             priorities: false,
             oldest_links: false,
+            shares_secret: false,
             read_timeouts: false,
             half_open: false,
             leaderless_ms: None,
@@ -379,6 +383,7 @@ impl RunPlan {
             tunes: true,
             adaptive_window: true,
             oldest_links: seed % 16 == OLDEST_LINK_SEEDS,
+            shares_secret: SimRng::new(seed ^ 0x5ec2).chance(50),
             read_timeouts: true,
             keeper_mode: seed % 9 == KEEPER_SEEDS,
             ..RunPlan::plain(seed)

@@ -125,7 +125,7 @@ impl World {
         }
     }
 
-    fn inject_network_fault(&mut self, fault: Fault) -> Option<&'static str> {
+    pub(super) fn inject_network_fault(&mut self, fault: Fault) -> Option<&'static str> {
         match fault {
             Fault::Reset { a, b } => {
                 let a = self.fault_target(a)?;

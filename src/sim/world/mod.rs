@@ -359,7 +359,7 @@ impl World {
         let format = FormatOptions {
             cluster: identity,
             server: u64::from(server),
-            disk_id,
+            disk_id: incarnation,
             segment_bytes,
             member,
             after_damage,

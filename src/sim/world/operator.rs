@@ -161,7 +161,7 @@ impl World {
             .peers()
             .iter()
             .any(|peer| peer.server == to && peer.places.contains(address))
-            && listener.peers().iter().any(|peer| peer.server == from)
+            && (self.plan.shares_secret || listener.peers().iter().any(|peer| peer.server == from))
     }
 
     /// Kills the leader that the poisoned request is sent to, at once or after a hang, and asserts

@@ -244,10 +244,8 @@ fn a_follower_that_rejoins_its_leader_keeps_its_writers() {
             has_paused = true;
             let follower = leader % 3 + 1;
             world.machine(follower).paused_until_us = world.now_us + 2_000_000;
-            world.inject(Fault::Reset {
-                a: leader,
-                b: follower,
-            });
+            let (a, b) = (leader, follower);
+            world.inject_network_fault(Fault::Reset { a, b });
         });
         falconer_wire::marks::take_hits().contains_key("requests in flight abandoned")
     };

@@ -83,7 +83,6 @@ impl ShardContext {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::conn_id::ConnId;
     use crate::shard::limits::bounds::ShardLimits;
     use crate::shard::{ConnectionCounts, Shard, ShardConfig};

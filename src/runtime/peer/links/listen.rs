@@ -199,7 +199,9 @@ fn accept_handshake(
     // The `admission` module explains this rule. An empty server whose stale file lists no peer
     // must hear from its ensemble.
     let knows_nothing = known.is_empty() && !me.has_history;
-    let accepts_unlisted = if credentials.are_certificates_only() {
+    let accepts_unlisted = if credentials.secret.is_shared() {
+        true
+    } else if credentials.are_certificates_only() {
         shared.takes_new && knows_nothing
     } else {
         shared.takes_new || knows_nothing
