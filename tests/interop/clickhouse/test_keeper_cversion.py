@@ -12,7 +12,6 @@ from copies import Follower, falconer, start, with_admin_port
 from migrations import restore
 from old_releases import run_release
 from sessions import end, kazoo_client
-from sites import MAIN, Sites, Writer
 
 pytestmark = pytest.mark.falconer_only("Keeper's behaviour")
 
@@ -116,33 +115,6 @@ def test_copies_keep_the_count_and_the_true_sequence_counter(replicas, make_serv
     assert next_number(plain) == 2
     falconer("mirror", f"{plain.hosts}/p", f"{source.hosts}/p", "--once", "--overwrite")
     assert next_number(source) >= 3
-
-
-@pytest.mark.time_limit(180)
-@tiers.UPGRADE
-@pytest.mark.needs("release-0.3.0")
-def test_counting_and_priorities_wait_for_the_upgrade():
-    sites = Sites("keeper", priorities={1: 5, 2: 0}, ids=MAIN)
-    for server in sites.servers.values():
-        run_release(server, "0.3.0")
-
-    def upgrade(number):
-        sites[number].terminate()
-        del sites[number].falconer_command
-        sites.start([number])
-
-    with sites, Writer(sites):
-        upgrade(2)
-        upgrade(1)
-        sites.until(lambda: sites.leader() in (1, 3))
-        change(sites[1])
-        assert [cversion(sites[number]) for number in MAIN] == [3] * 3
-        upgrade(3)
-        sites.until(lambda: sites.leader() == 1)
-        client = kazoo_client(sites[2])
-        wire.eventually(lambda: client.set("/p/a", b"z") and client.exists("/p").cversion > 3)
-        end(client)
-        assert len({cversion(sites[number]) for number in MAIN}) == 1
 
 
 @tiers.UPGRADE

@@ -1,4 +1,4 @@
-"""The change feed beside a large tree, a full or stalled disk, and servers of release 0.2.0."""
+"""The change feed beside a large tree, a full or stalled disk, and servers of release 0.7.0."""
 
 import contextlib
 import fcntl
@@ -34,7 +34,7 @@ from test_disk import DISK_MIB, MIB, small_disk, take_all_room  # noqa: F401
 
 pytestmark = [pytest.mark.slow, pytest.mark.falconer_only("ZooKeeper has no change feed")]
 
-RELEASE = prerequisites.release_binary("0.2.0")
+RELEASE = prerequisites.release_binary("0.7.0")
 SNAPSHOT_STALLED = 5
 REMOVE_RECURSIVE = 503
 MEGABYTE = bytes(1_000_000)
@@ -293,7 +293,7 @@ def test_pings_and_writes_are_answered_while_a_replay_waits_for_the_disk(make_se
 
 @pytest.mark.time_limit(240)
 @tiers.UPGRADE
-@pytest.mark.needs("release-0.2.0")
+@pytest.mark.needs("release-0.7.0")
 def test_positions_stay_valid_on_every_member_during_an_upgrade_and_back():
     ensemble = servers.Ensemble(3, {**SETTINGS, "replication.election_timeout_ms": 2000})
 

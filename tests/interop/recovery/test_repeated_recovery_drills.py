@@ -224,14 +224,14 @@ def test_an_upgrade_lets_an_empty_server_join_after_earlier_restores(make_ensemb
         with pytest.raises(KazooTimeoutError):
             KazooClient(empty.hosts).start(timeout=10)
 
-    client = kazoo_client(ensemble, timeout_s=20)
+    # That release shares no ensemble with this one.
+    for server in ensemble.servers:
+        server.terminate()
+    client = kazoo_client(ensemble.start(), timeout_s=20)
     try:
         session = client.client_id
-        # The other two are the quorum until the empty server has joined.
-        for server in (empty, first, second):
-            server.terminate()
-            assert read(wait_for_service(server.spawn())) == nodes
-            write_with(client)
+        assert read(empty) == nodes
+        write_with(client)
 
         first.terminate()
         replace_disk(first)

@@ -202,22 +202,6 @@ def test_a_snapshot_of_a_corrupt_tree_is_discarded(make_server):
 
 @tiers.UPGRADE
 @pytest.mark.needs("release-0.1.0")
-@pytest.mark.parametrize("old", [1, 2])
-def test_a_mixed_ensemble_raises_no_false_alarm_and_repairs_a_real_fault(make_ensemble, old):
-    ensemble = make_ensemble(3, OFTEN_MS, old=old)
-    new = ensemble.servers[-1]
-    with writes_that_must_survive(ensemble):
-        wire.eventually(lambda: metric(new, "scrubs_passed") > 10)
-        assert (metric(new, "differing_peers"), metric(new, "digests_confirmed") > 0) == (0, old == 1)
-        flip(new)
-        # The old release cannot confirm that it holds the log.
-        assert not wait_for_repair(new)["quarantined"]
-    wire.eventually(lambda: len({servers.four_letters(server.port, b"hash") for server in ensemble.servers}) == 1)
-    assert "malformed" not in ensemble.logs()
-
-
-@tiers.UPGRADE
-@pytest.mark.needs("release-0.1.0")
 def test_a_corrupt_snapshot_of_the_old_release_is_bypassed_at_startup(make_server):
     server = run_old_release(make_server({**servers.QUICK, "snapCount": 20})).start()
     create_victim(server)

@@ -20,7 +20,7 @@ from slow_links import SlowEnsemble, Speed
 pytestmark = pytest.mark.falconer_only("its own files and peer protocol")
 
 NODE_BYTES = 500_000
-WITH_OLD_RELEASE = [tiers.UPGRADE, pytest.mark.needs("release-0.3.0")]
+WITH_OLD_RELEASE = [tiers.UPGRADE, pytest.mark.needs("release-0.7.0")]
 
 
 @pytest.fixture
@@ -164,7 +164,7 @@ def test_a_snapshot_transfer_resumes_after_a_broken_link(stack, make_server, old
     data = os.urandom(NODE_BYTES)
     ensemble = restored_ensemble(stack, make_server, data)
     for server in ensemble.servers if old == "sender" else []:
-        run_release(server, "0.3.0")
+        run_release(server, "0.7.0")
     leader = ensemble.start().leader()
     empty = next(server for server in ensemble.servers if server is not leader)
     empty.kill()
@@ -174,7 +174,7 @@ def test_a_snapshot_transfer_resumes_after_a_broken_link(stack, make_server, old
     (empty.data_dir / "myid").write_text(myid)
     vars(empty).pop("falconer_command", None)
     if old == "receiver":
-        run_release(empty, "0.3.0")
+        run_release(empty, "0.7.0")
     ensemble.speed.mbit_per_s, ensemble.speed.round_trip_ms = 100, 25
     empty.spawn()
     wire.eventually(lambda: any(path.stat().st_size > 30e6 for path in empty.data_dir.glob("snapshot.*")))

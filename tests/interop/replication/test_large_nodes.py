@@ -5,16 +5,13 @@ import multiprocessing
 import os
 import socket
 import time
-from pathlib import Path
 
-import prerequisites
 import pytest
 import servers
 import tiers
 import timing
 import wire
 from kazoo.client import KazooState
-from kazoo.exceptions import BadArgumentsError, ConnectionLoss
 from sessions import end, kazoo_client
 
 processes = multiprocessing.get_context("spawn")
@@ -107,36 +104,5 @@ def test_large_nodes_cause_no_election_and_reach_a_server_that_was_down():
         timing.record("longest read at the leader", longest_s.value)
         assert bystander.set("/", b"").mzxid >> 32 == epoch and bystander.states == [KazooState.CONNECTED], ensemble.logs()
         end(bystander)
-    finally:
-        ensemble.remove()
-
-
-@tiers.UPGRADE
-@pytest.mark.needs("release-0.1.0")
-@pytest.mark.falconer_only("format versions are Falconer's")
-def test_large_nodes_wait_until_every_server_is_upgraded(monkeypatch):
-    ensemble, data = servers.Ensemble(3, SETTINGS), pattern(13 * MIB)
-    new, old = ensemble.servers[:2], ensemble.servers[2]
-    old.settings["jute.maxbuffer"] = 8 * MIB
-    try:
-        with monkeypatch.context() as patch:
-            patch.setattr(servers, "BINARY", Path(prerequisites.release_binary("0.1.0")))
-            old.spawn()
-        for server in [server.spawn() for server in new] + [old]:
-            ensemble.wait_until_serving(server)
-        client = kazoo_client(new[0], timeout_s=40)
-
-        def is_accepted():
-            try:
-                return client.create("/large", data)
-            except (BadArgumentsError, ConnectionLoss):
-                return False
-
-        assert not is_accepted()
-        old.terminate()
-        ensemble.wait_until_serving(old.spawn())
-        wire.eventually(is_accepted, every_s=0.5)
-        assert long_timeout_session(old).get_data("/large")[0] == data
-        end(client)
     finally:
         ensemble.remove()

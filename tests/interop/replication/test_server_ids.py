@@ -1,4 +1,4 @@
-"""Server ids 0 and above 254, which ZooKeeper accepts and release 0.1.0 did not."""
+"""Server ids 0 and above 254, which ZooKeeper accepts."""
 
 import base64
 import hashlib
@@ -7,15 +7,12 @@ import os
 import shutil
 import subprocess
 
-import prerequisites
 import pytest
 import servers
-import tiers
 import wire
 
 pytestmark = pytest.mark.falconer_only("uses Falconer's commands")
 SUPER = "super:" + base64.b64encode(hashlib.sha1(b"super:secret").digest()).decode()
-OLD_RELEASE = prerequisites.release_binary("0.1.0")
 
 
 def line(server):
@@ -118,28 +115,13 @@ def test_server_0_relays_to_an_observer(make_ensemble):
     assert falconer(members[1000], "create", "/a").returncode == 0
 
 
-def test_a_new_kind_of_id_needs_every_server_up(make_ensemble):
+def test_a_server_learns_of_a_high_id_that_was_added_in_its_absence(make_ensemble):
     members = make_ensemble([1, 2, 3, 300], unlisted=[300], reconfigEnabled="true")
     start([members[id] for id in (1, 2, 3)])
     members[3].terminate()
     members[300].spawn()
     wire.eventually(lambda: servers.mode(members[300]) and falconer(members[1], "create", "-s", "/a-").returncode == 0)
     add = ["members", "add", f"300={line(members[300])}"]
-    assert falconer(members[1], *add).returncode != 0
-    assert "all servers must be up" in members[1].log() + members[2].log()
-    start([members[3]])
     wire.eventually(lambda: falconer(members[1], *add).returncode == 0)
-    assert "server.300=" in falconer(members[1], "config").stdout
-
-
-@tiers.UPGRADE
-@pytest.mark.needs("release-0.1.0")
-def test_the_first_release_never_receives_such_an_id(make_ensemble):
-    members = make_ensemble([1, 2, 3, 0], unlisted=[0], reconfigEnabled="true")
-    members[1].prefix = ["sh", "-c", f'exec {OLD_RELEASE} "$@"']
-    start([members[id] for id in (1, 2, 3)])
-    members[0].spawn()
-    wire.eventually(lambda: servers.mode(members[0]) and falconer(members[2], "members", "lead", "2").returncode == 0)
-    assert falconer(members[2], "members", "add", f"0={line(members[0])}").returncode != 0
-    assert "newer than release 0.1.0" in members[2].log()
-    assert falconer(members[1], "create", "/a").returncode == 0
+    start([members[3]])
+    wire.eventually(lambda: "server.300=" in falconer(members[3], "config").stdout)

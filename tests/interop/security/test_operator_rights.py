@@ -188,18 +188,12 @@ def test_the_root_acl_of_the_previous_release_grants_rights(new_server, login):
     assert operators(server) == ["ann"]
 
 
-@pytest.mark.parametrize("mixed", [False, pytest.param(True, marks=[needs_previous, tiers.UPGRADE])])
-def test_all_servers_of_an_ensemble_decide_alike(login, mixed):
+def test_all_servers_of_an_ensemble_decide_alike(login):
     ensemble = servers.Ensemble(3, SETTINGS)
     try:
         for server in ensemble.servers:
             server.settings["admin.serverPort"] = servers.free_port()
         ensemble.start()
-        if mixed:
-            follower = next(server for server in ensemble.servers if server is not ensemble.leader())
-            follower.terminate()
-            spawn_previous(follower)
-            ensemble.wait_until_serving(follower)
         appoint_ann_and_let_eve_add_herself(ensemble.servers[0], login)
         assert [operators(server) for server in ensemble.servers] == [["ann"]] * 3
         ensemble.leader().kill()

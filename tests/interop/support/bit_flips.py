@@ -102,13 +102,10 @@ def create_victim(target):
 def make_ensemble():
     made = []
 
-    def make(count, interval_ms, old=0, profile=""):
+    def make(count, interval_ms, profile=""):
         made.append(servers.Ensemble(count, servers.QUICK))
-        for index, server in enumerate(made[-1].servers):
-            if index < old:
-                run_old_release(server)
-            else:
-                scrub_every(server, interval_ms, profile)
+        for server in made[-1].servers:
+            scrub_every(server, interval_ms, profile)
         create_victim(made[-1].start())
         return made[-1]
 
