@@ -49,7 +49,7 @@ pub fn format_with_snapshot<D: Disk>(
     finish(disk, format, Some(snapshot), epoch, SLOTS_AT_FORMAT).map(drop)
 }
 
-/// Reverts the formatting of a directory that no server has ever started on.
+/// Reverts the formatting of a directory that holds no acknowledged write.
 pub fn unformat<D: Disk>(disk: &D) -> Result<(), Errno> {
     create_format_marker(disk)?;
     // From here on, a crash looks like an interrupted format.

@@ -68,6 +68,7 @@ pub mod snapshot;
 pub mod space;
 mod staleness;
 pub mod superblock;
+pub mod verdict;
 mod verify;
 mod write_buffer;
 

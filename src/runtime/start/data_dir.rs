@@ -1,19 +1,19 @@
-//! Decides what a starting server does with its data and log directories: use them, format them,
-//! quarantine them or refuse to start.
+//! Carries out the [`Verdict`] on the data and log directories of a starting server: uses them,
+//! formats them, quarantines them or refuses to start.
 //!
 //! Files are quarantined only if peers can supply the data again. Existing files are otherwise not
 //! modified until [`begin_run`], which follows all checks.
 
-use super::lost_writes::LostWrites;
 use super::random;
 use crate::fence;
-use crate::lifecycle::{self, StartError};
+use crate::lifecycle::{self, EXIT_CORRUPT, StartError};
+use crate::logging;
 use crate::os::files::FileDisk;
 use crate::preload::LoaderFeed;
 use falconer_config::{DataSection, Settings};
-use falconer_core::log::disk::Disk;
 use falconer_core::log::recovery::{self, FormatOptions, RecoveredLog, RecoveryError};
-use falconer_core::log::superblock::{self, Superblock};
+use falconer_core::log::superblock::Superblock;
+use falconer_core::log::verdict::{Evidence, Flaw, Peers, Verdict};
 use falconer_core::log::{is_data_file, repair};
 use falconer_wire::limits::SEGMENT_BYTES;
 use falconer_zookeeper as zookeeper;
@@ -44,82 +44,59 @@ pub(super) fn recover(
         return format(disk, config, false);
     }
     fence::check(disk, superblock.map(|superblock| superblock.cluster));
-    check_server_id(config, superblock.as_ref())?;
     let is_new = is_new || disk.has_initialize_file();
-    let lists_peers = config
-        .ensemble
-        .iter()
-        .flat_map(|ensemble| &ensemble.servers)
-        .any(|peer| peer.id != config.server.id && !peer.observer);
-    // The ensemble may have grown since the configuration was written.
-    let has_peers = lists_peers
-        || (config.ensemble.is_some()
-            && superblock.is_some_and(|superblock| superblock.has_seen_peers()));
-    let inspected = recovery::sync_and_inspect_beside(disk, settled);
-    let found = match if has_peers {
-        repair::accept_repairable(disk, inspected)
-    } else {
-        inspected
-    } {
-        Ok(found) => found,
-        Err(RecoveryError::Unformatted { directory }) => {
-            if zookeeper_files(&config.data).next().is_some() {
-                return Err(StartError::ZooKeeper { directory });
-            }
-            check_no_standalone_quarantine(disk, config)?;
-            if let Some(lost) = LostWrites::of_empty(disk) {
-                if !has_peers {
-                    lost.exit(disk);
-                }
-                tracing::error!(
-                    error = %lost.cause(disk),
-                    "starting empty; fetching the data from the other servers"
-                );
-                return format_after_loss(disk, config);
-            }
-            tracing::info!(path = %directory, "initializing a new data directory");
+
+    let peers = peers_of(config, superblock.as_ref());
+    let mut inspected = recovery::sync_and_inspect_beside(disk, settled);
+    if peers != Peers::None {
+        inspected = repair::accept_repairable(disk, inspected);
+    }
+    let records = disk.acknowledged_records();
+    let verdict = Evidence::gather(disk, inspected.as_ref(), records, peers).verdict();
+
+    // A package starts its server once, without the id that the operator gives it later.
+    if verdict != Verdict::Discard {
+        check_server_id(config, superblock.as_ref())?;
+    }
+    check_other_data(disk, config, &inspected)?;
+
+    let found = match verdict {
+        Verdict::Use | Verdict::Repair => inspected?,
+        Verdict::Format => {
+            tracing::info!(path = %disk.dirs().0.display(), "initializing a new data directory");
             return format(disk, config, is_new);
         }
-        Err(error) => match error.damage().filter(|_| has_peers) {
-            Some(corruption) => return quarantine(disk, config, &corruption),
-            None => {
-                explain_foreign_log(disk, &error);
-                if let Some(lost) = LostWrites::of_empty(disk) {
-                    tracing::error!("{}", lost.cause(disk));
-                }
-                return Err(error.into());
-            }
-        },
+        Verdict::FormatAfterLoss(flaw) => {
+            tracing::error!(
+                error = %disk.describe_flaw(&flaw),
+                "starting empty; fetching the data from the other servers"
+            );
+            return format_after_loss(disk, config);
+        }
+        Verdict::Discard => {
+            tracing::info!(
+                path = %disk.dirs().0.display(),
+                "no client has written to this data directory, so it counts as empty"
+            );
+            recovery::unformat(disk).map_err(|errno| RecoveryError::Io {
+                path: disk.dirs().0.display().to_string(),
+                offset: 0,
+                errno,
+            })?;
+            return format(disk, config, is_new);
+        }
+        Verdict::Quarantine(flaw) => {
+            let damage = inspected.err().and_then(|error| error.damage());
+            let cause = damage.unwrap_or_else(|| disk.describe_flaw(&flaw));
+            return quarantine(disk, config, &cause);
+        }
+        Verdict::Refuse(flaw) => return Err(refuse(disk, config, flaw, inspected)),
     };
-    if found.is_empty() && found.superblock.after_damage {
-        check_no_standalone_quarantine(disk, config)?;
-    }
-    check_zookeeper_is_older(&config.data, &found)?;
-    if let Some(lost) = LostWrites::of(disk, &found) {
-        if !has_peers {
-            lost.exit(disk);
-        }
-        // This disk must not vote as if it had all that it has acknowledged.
-        return quarantine(disk, config, &lost.cause(disk));
-    }
-    // With peers, replication makes this check and fetches the missing writes.
-    if !lists_peers && let Some(acknowledged) = found.lost_writes(disk) {
-        let directory = config.data.dir.display().to_string();
-        let log_dir = config.data.log_dir.display().to_string();
-        return Err(StartError::StaleLog {
-            directory,
-            log_dir,
-            last: found.tail.zxid,
-            acknowledged,
-        });
-    }
+
     if found.has_stale_superblock() {
-        let problem = format!("{} is older than the log", disk.path(superblock::FILE_NAME));
-        if has_peers {
-            return quarantine(disk, config, &problem);
-        }
         tracing::warn!(
-            "{problem}: the data directory is an old copy; recovering the newer writes from the log"
+            "{}: the data directory is an old copy; recovering the newer writes from the log",
+            disk.describe_flaw(&Flaw::StaleSuperblock)
         );
     }
     if is_new && found.corrupt_range.is_none() && !found.is_empty() {
@@ -133,6 +110,83 @@ pub(super) fn recover(
         .promised_epoch
         .max(recovered.tail.zxid.epoch());
     Ok(recovered)
+}
+
+fn peers_of(config: &Settings, superblock: Option<&Superblock>) -> Peers {
+    let Some(ensemble) = &config.ensemble else {
+        return Peers::None;
+    };
+    let mut others = ensemble
+        .servers
+        .iter()
+        .filter(|peer| peer.id != config.server.id);
+    if others.any(|peer| !peer.observer) {
+        Peers::Listed
+    } else if superblock.is_some_and(Superblock::has_seen_peers) {
+        Peers::Seen
+    } else {
+        Peers::None
+    }
+}
+
+/// Fails if ZooKeeper's files, or quarantined ones, hold data that this server would start without.
+fn check_other_data(
+    disk: &FileDisk,
+    config: &Settings,
+    inspected: &Result<RecoveredLog, RecoveryError>,
+) -> Result<(), StartError> {
+    match inspected {
+        Ok(found) => {
+            if found.is_empty() && found.superblock.after_damage {
+                check_no_standalone_quarantine(disk, config)?;
+            }
+            check_zookeeper_is_older(&config.data, found)
+        }
+        Err(RecoveryError::Unformatted { directory }) => {
+            if zookeeper_files(&config.data).next().is_some() {
+                let directory = directory.clone();
+                return Err(StartError::ZooKeeper { directory });
+            }
+            check_no_standalone_quarantine(disk, config)
+        }
+        Err(_) => Ok(()),
+    }
+}
+
+/// Returns the error for files that no peer can replace, or ends the process with it.
+fn refuse(
+    disk: &FileDisk,
+    config: &Settings,
+    flaw: Flaw,
+    inspected: Result<RecoveredLog, RecoveryError>,
+) -> StartError {
+    let remedy = match (&flaw, inspected) {
+        (Flaw::Unreadable, Err(error)) => {
+            explain_foreign_log(disk, &error);
+            if let Some(record) = disk.acknowledged_records().into_iter().next() {
+                tracing::error!("{}", disk.describe_flaw(&Flaw::Recorded(record)));
+            }
+            return error.into();
+        }
+        (Flaw::StaleLog(acknowledged), Ok(found)) => {
+            return StartError::StaleLog {
+                directory: config.data.dir.display().to_string(),
+                log_dir: config.data.log_dir.display().to_string(),
+                last: found.tail.zxid,
+                acknowledged: *acknowledged,
+            };
+        }
+        (Flaw::Recorded(record), _) => format!(
+            "Start the server on those files. To start without the writes, delete {}",
+            record.file.display()
+        ),
+        _ => "Move the files back with `mv -n`, which keeps the newer ones, and start the server there".into(),
+    };
+    logging::announce_fatal(format_args!(
+        "{}. Nothing was changed. {remedy}. See docs/operating/recover-from-disaster.md#moved-directories",
+        disk.describe_flaw(&flaw)
+    ));
+    std::process::exit(EXIT_CORRUPT.into())
 }
 
 /// Makes the first writes of this run, and reports the faults that recovery found.

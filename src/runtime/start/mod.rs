@@ -5,7 +5,6 @@
 //! start or dies, the process exits.
 
 mod data_dir;
-mod lost_writes;
 mod takeover;
 
 use crate::admin_server;

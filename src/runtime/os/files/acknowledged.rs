@@ -13,6 +13,7 @@
 use super::FileDisk;
 use super::displacement::holds_only_own_data;
 use falconer_core::log::superblock::Superblock;
+use falconer_core::log::verdict::AcknowledgedRecord;
 use falconer_wire::zxid::Zxid;
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -23,46 +24,38 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 const NAME: &str = "acknowledged";
 
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct AcknowledgedRecord {
-    /// The file that holds the record.
-    pub file: PathBuf,
-    pub disk_id: u128,
-    pub zxid: Zxid,
-    pub data_dir: Option<PathBuf>,
+fn read(file: PathBuf) -> Option<AcknowledgedRecord> {
+    let text = std::fs::read_to_string(&file).ok()?;
+    let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
+    Some(AcknowledgedRecord {
+        disk_id: u128::from_str_radix(field("disk ")?, 16).ok()?,
+        zxid: Zxid(u64::from_str_radix(field("zxid ")?, 16).ok()?),
+        data_dir: field("path ").map(PathBuf::from),
+        file,
+    })
 }
 
-impl AcknowledgedRecord {
-    fn read(file: PathBuf) -> Option<AcknowledgedRecord> {
-        let text = std::fs::read_to_string(&file).ok()?;
-        let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
-        Some(AcknowledgedRecord {
-            disk_id: u128::from_str_radix(field("disk ")?, 16).ok()?,
-            zxid: Zxid(u64::from_str_radix(field("zxid ")?, 16).ok()?),
-            data_dir: field("path ").map(PathBuf::from),
-            file,
-        })
+fn write(record: &AcknowledgedRecord) -> io::Result<()> {
+    let mut text = format!(
+        "disk {:032x}\nzxid {:016x}\n",
+        record.disk_id, record.zxid.0
+    );
+    if let Some(path) = &record.data_dir {
+        text += &format!("path {}\n", path.display());
     }
 
-    fn write(&self) -> io::Result<()> {
-        let mut text = format!("disk {:032x}\nzxid {:016x}\n", self.disk_id, self.zxid.0);
-        if let Some(path) = &self.data_dir {
-            text += &format!("path {}\n", path.display());
-        }
-
-        // Overwritten in place, so that a crash cannot leave an earlier record empty.
-        let file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .custom_flags(libc::O_NOFOLLOW)
-            .open(&self.file)?;
-        file.write_all_at(text.as_bytes(), 0)?;
-        file.set_len(text.len() as u64)?;
-        file.sync_data()?;
-        File::open(self.file.parent().expect("the path is absolute"))?.sync_all()
-    }
+    // Overwritten in place, so that a crash cannot leave an earlier record empty.
+    let file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .custom_flags(libc::O_NOFOLLOW)
+        .open(&record.file)?;
+    file.write_all_at(text.as_bytes(), 0)?;
+    file.set_len(text.len() as u64)?;
+    file.sync_data()?;
+    File::open(record.file.parent().expect("the path is absolute"))?.sync_all()
 }
 
 /// Returns the places of the record for the data directory `configured`, from the inside out.
@@ -101,7 +94,7 @@ impl FileDisk {
         };
         places(configured)
             .filter(is_trusted)
-            .filter_map(AcknowledgedRecord::read)
+            .filter_map(read)
             .collect()
     }
 
@@ -129,7 +122,7 @@ impl FileDisk {
         }
 
         if let Some(next) = &*written
-            && let Err(error) = next.write()
+            && let Err(error) = write(next)
             && is_new_place
         {
             tracing::warn!(

@@ -15,6 +15,7 @@ mod deletions;
 mod directory;
 mod displacement;
 mod error;
+mod flaws;
 mod locked;
 mod pacing;
 mod quarantine;
@@ -25,7 +26,6 @@ mod segments;
 mod shortage;
 mod write_locks;
 
-pub(crate) use acknowledged::AcknowledgedRecord;
 pub(crate) use directory::Directory;
 pub use error::FilesError;
 pub(crate) use error::{io_remedy, setup_remedy};
