@@ -617,6 +617,7 @@ impl RunningServer {
     /// Shuts down: stops accepting clients, transfers leadership, sends outstanding responses,
     /// closes connections, marks the log as complete and joins the threads.
     fn stop(self) {
+        self.disk.begin_stopping();
         readiness::notify("STOPPING=1");
         self.listeners.shut();
         self.server.post_pipeline(PipelineMessage::Stop);

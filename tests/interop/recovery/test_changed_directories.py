@@ -37,22 +37,24 @@ class Change:
     # The files are in `other` afterwards.
     has_other: bool = False
     mounts: bool = False
+    # The same path is empty or gone afterwards, as after a reset.
+    resets: bool = False
 
 
 # The server can recreate a file before `rm` has finished.
 DELETE = "until rm -r $real; do :; done; "
 MOVE_BACK = "for file in other/*; do [ -e $dir/${file#*/} ] || mv $file $dir; done"
 CHANGES = {
-    "move files": Change("mkdir other; mv $dir/* other", REPLACED, MOVE_BACK, has_other=True),
-    "link and delete": Change("cp -al $real other; rm -f $dir/*", REPLACED, MOVE_BACK, has_other=True),
-    "move directory": Change("mv $real other", DISPLACED, "mv -T other $real", has_other=True),
-    "move link": Change("mv $dir other", DISPLACED, "rm -rf $dir; mv other $dir", has_other=True),
-    "move and recreate": Change("mv $real other; mkdir $real", DISPLACED, "rm -r $real; mv other $real", has_other=True),
+    "move files": Change("mkdir other; mv $dir/* other", REPLACED, MOVE_BACK, has_other=True, resets=True),
+    "link and delete": Change("cp -al $real other; rm -f $dir/*", REPLACED, MOVE_BACK, has_other=True, resets=True),
+    "move directory": Change("mv $real other", DISPLACED, "mv -T other $real", has_other=True, resets=True),
+    "move link": Change("mv $dir other", DISPLACED, "rm -rf $dir; mv other $dir", has_other=True, resets=True),
+    "move and recreate": Change("mv $real other; mkdir $real", DISPLACED, "rm -r $real; mv other $real", has_other=True, resets=True),
     "link to old copy": Change("ln -sfn old $dir", DISPLACED, "ln -sfn $real $dir"),
     "mount empty": Change("mkdir other; mount --bind other $real", DISPLACED, "umount $real", mounts=True),
     "mount old copy": Change("mount --bind old $real", DISPLACED, "umount $real", mounts=True),
     "unmount": Change("umount --lazy $real", DISPLACED, "mount --bind volume $real", mounts=True),
-    "delete and recreate": Change(DELETE + "mkdir $real", REPLACED),
+    "delete and recreate": Change(DELETE + "mkdir $real", REPLACED, resets=True),
     "overwrite with old copy": Change("cp -a --sparse=always old/. $dir", REPLACED),
     "rename old copy over": Change("mv old/* $dir", REPLACED),
     "replace with old copy": Change(DELETE + "mv old $real", REPLACED),
@@ -115,8 +117,9 @@ def cases():
         for layout in ["together", "data", "log"]:
             for stop in ["terminate at once", "kill at once", "terminate later", "kill later"]:
                 for path in ["same", "other"] if change.has_other else ["same"]:
-                    # The server has had no time to notice. This equals a change after the kill, which no start can detect.
-                    if (stop, path) != ("kill at once", "same"):
+                    # The server has had no time to notice. This equals a change to a stopped server.
+                    is_unnoticed = stop == "kill at once" or (stop == "terminate at once" and change.resets)
+                    if not (is_unnoticed and path == "same"):
                         marks = [pytest.mark.needs("root")] if change.mounts else []
                         yield pytest.param(title, layout, stop, path, marks=marks)
 
@@ -143,6 +146,7 @@ def restart_after(server, change, layout, stop, path):
         server.kill()
     else:
         assert server.terminate()[0] == 0
+        is_reported &= not (change.resets and stop.endswith("at once"))
         assert change.report in server.log() or DISPLACED in server.log() or not is_reported
 
     if path == "other":
@@ -264,10 +268,11 @@ def test_recover_names_the_directory_with_the_later_writes(make_server):
 def test_a_server_starts_empty_once_the_record_is_deleted(make_server):
     server = make_server({}).start()
     write(server, "before")
+    record = server.home / "data.acknowledged"
     server.data_dir.rename(server.home / "other")
+    until(server.log, record.exists)
     server.terminate()
 
-    record = server.home / "data.acknowledged"
     drills.assert_exits(server, f"its data directory was then {server.home / 'other'}")
     assert server.wait() == EXIT_CORRUPT and f"delete {record}" in server.log()
     record.unlink()

@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 const REPORTED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// What other programs have done to the directories.
+#[derive(Default)]
 pub(crate) struct FileChanges {
     /// The names of the data files that are missing.
     pub missing: Vec<String>,
@@ -109,6 +110,10 @@ impl FileDisk {
     /// Checks the paths and the names of the files, and starts to replace the missing ones. Reads
     /// no data file, but may block.
     pub(crate) fn check_files(&self) -> FileChanges {
+        if self.ignores_changes() {
+            return FileChanges::default();
+        }
+
         let displaced = self.check_paths();
         if let Some((expected, missing)) = self.find_missing() {
             let names = missing.names();
@@ -158,18 +163,20 @@ impl FileDisk {
         }
     }
 
-    /// Makes the last check of a run, so that the log and the next start know of a change that came
-    /// just before the shutdown.
-    pub(crate) fn check_before_exit(&self) {
-        self.check_contents();
-        let missing = self.check_files().missing;
-        if !missing.is_empty() {
-            tracing::error!(
-                files = missing.join(", "),
-                "stopping before the missing data files are replaced; put them back, or see \
-                 docs/operating/recover-from-disaster.md#deleted-files"
-            );
-        }
+    /// Returns whether the last check has found files missing, or a path that leads elsewhere.
+    pub(super) fn has_noticed_change(&self) -> bool {
+        !self.watch_state().missing.names().is_empty() || self.displaced.has_any()
+    }
+
+    /// Returns whether the superblock or the newest segment exists, but is not the one last written.
+    pub(super) fn has_overwritten_files(&self) -> bool {
+        let Some((_, missing)) = self.find_missing() else {
+            return false;
+        };
+        missing
+            .names()
+            .iter()
+            .any(|name| self.dir_of(name).get().contains(name))
     }
 
     /// Returns the superblock on disk and the files that it lacks, unless they are not watched or

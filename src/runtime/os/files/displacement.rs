@@ -27,6 +27,12 @@ const RETRY_EVERY: Duration = Duration::from_millis(10);
 #[derive(Default)]
 pub(super) struct DisplacedPaths(Mutex<Vec<&'static str>>);
 
+impl DisplacedPaths {
+    pub(super) fn has_any(&self) -> bool {
+        !self.0.lock().expect("lock is not poisoned").is_empty()
+    }
+}
+
 impl FileDisk {
     /// Returns the settings whose paths lead elsewhere, and logs each change. May block.
     pub(super) fn check_paths(&self) -> Vec<&'static str> {

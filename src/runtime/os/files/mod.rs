@@ -24,6 +24,7 @@ mod removal;
 mod reserve;
 mod segments;
 mod shortage;
+mod shutdown;
 mod write_locks;
 
 pub(crate) use directory::Directory;
@@ -51,6 +52,7 @@ use std::fs::{DirBuilder, File};
 use std::io::{ErrorKind, IoSlice};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, mpsc};
 
@@ -67,6 +69,8 @@ pub struct FileDisk {
     deletions: DeletionWatch,
     displaced: DisplacedPaths,
     acknowledged: AcknowledgedWrites,
+    /// See [`shutdown`].
+    ignores_changes: AtomicBool,
     pacer: WritePacer,
     /// One per file system. Set once the server runs.
     reserves: OnceLock<Vec<DiskReserve>>,
@@ -118,6 +122,7 @@ impl FileDisk {
             deletions: DeletionWatch::default(),
             displaced: DisplacedPaths::default(),
             acknowledged: AcknowledgedWrites::default(),
+            ignores_changes: AtomicBool::new(false),
             pacer: WritePacer::new(),
             reserves: OnceLock::new(),
             log_is_full: OnceLock::new(),
@@ -226,6 +231,12 @@ impl Disk for FileDisk {
     fn create(&self, name: &str) -> Result<DataFile, Errno> {
         self.remove(name)?;
         let role = role_of(name);
+        // The last update goes where it would have gone if the deletion had come just after it.
+        if role == FileRole::Superblock && self.ignores_changes() {
+            let nowhere = rustix::fs::memfd_create(name, rustix::fs::MemfdFlags::CLOEXEC);
+            let file = nowhere.map_err(|error| errno(error.into()))?;
+            return Ok(DataFile(file.into(), role));
+        }
         // A routine update can replace a missing superblock before any check has seen the gap.
         if role == FileRole::Superblock && self.expected_superblock().is_some() {
             self.note_deletion(name.into());

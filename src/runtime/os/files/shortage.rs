@@ -43,7 +43,7 @@ impl FileDisk {
             while let Some(disk) = disk.upgrade() {
                 if let Some(reserve) = disk.reserves().last().filter(|_| must_release) {
                     reserve.release_for_log();
-                } else {
+                } else if !disk.ignores_changes() {
                     for reserve in disk.reserves().iter() {
                         reserve.refill();
                     }

@@ -1,0 +1,121 @@
+"""What people do to data directories every day: throw test data away, provision a server twice, and put a copy back."""
+
+import contextlib
+import shutil
+import subprocess
+
+import drills
+import pytest
+import servers
+import wire
+from directories import read, until, wait_for_service, wait_for_voters, write
+
+pytestmark = pytest.mark.falconer_only("reads Falconer's log and status")
+
+
+@contextlib.contextmanager
+def three(**settings):
+    ensemble = servers.Ensemble(3, servers.QUICK | settings).list_client_ports()
+    try:
+        yield ensemble
+    finally:
+        ensemble.remove()
+
+
+@pytest.mark.parametrize("reset", ["rm -rf data/*", "rm -rf data", "mv data data.old"])
+def test_a_reset_that_does_not_wait_for_the_exit_starts_empty(make_server, reset):
+    server = make_server({}).start()
+    write(server, "before")
+    subprocess.run(["sh", "-ec", f"kill {server.pid}; {reset}"], cwd=server.home, check=True)
+    server.wait()
+
+    assert list(server.home.glob("data/*")) + list(server.home.glob("*.acknowledged")) == []
+    assert read(server.start()) == set()
+
+
+def run_alone(server, use):
+    """Starts and stops a member as a standalone server, as a package does before the configuration arrives."""
+    settings = server.settings
+    server.settings = {key: value for key, value in settings.items() if not key.startswith("server.")}
+    use(server.start())
+    server.terminate()
+    server.settings = settings
+
+
+def test_servers_that_have_run_alone_without_writes_found_an_ensemble():
+    with three() as ensemble:
+        for server in ensemble.servers:
+            run_alone(server, read)
+        nodes = write(ensemble.start().servers[0], "first")
+        assert [read(server) for server in ensemble.servers] == [nodes] * 3
+        assert list(ensemble.home.glob("*/data/damaged*")) == []
+
+
+def test_the_one_server_with_writes_keeps_them():
+    with three() as ensemble:
+        nodes = set()
+        run_alone(ensemble.servers[0], lambda server: nodes.update(write(server, "kept")))
+        for server in ensemble.servers[1:]:
+            run_alone(server, read)
+        assert [read(server) for server in ensemble.start().servers] == [nodes] * 3
+
+
+def test_a_node_that_was_deleted_again_still_counts_as_data():
+    def create_and_delete(server):
+        session = wire.open_session(server.port)
+        session.create("/gone")
+        session.delete("/gone")
+
+    with three() as ensemble:
+        first, second, _ = ensemble.servers
+        for server in (first, second):
+            run_alone(server, create_and_delete)
+        first.spawn()
+        second.spawn()
+        until(first.log, lambda: "both have data" in first.log() + second.log())
+
+
+@pytest.mark.time_limit(120)
+def test_a_copy_that_is_put_back_elects_no_leader_without_the_latest_write():
+    with three() as ensemble:
+        wait_for_voters(ensemble.start())
+        leader = ensemble.leader()
+        copied, lagging = (server for server in ensemble.servers if server is not leader)
+        nodes = write(copied, "early")
+        lagging.kill()
+        copied.kill()
+        subprocess.run(["cp", "-a", "--sparse=always", "data", "copy"], cwd=copied.home, check=True)
+        nodes |= write(wait_for_service(copied.spawn()), "late")
+
+        leader.kill()
+        copied.kill()
+        shutil.rmtree(copied.data_dir)
+        subprocess.run(["cp", "-a", "--sparse=always", "copy", "data"], cwd=copied.home, check=True)
+        copied.spawn()
+        lagging.spawn()
+        drills.wait_for_status(copied, "was put back from a copy")
+
+        leader.spawn()
+        assert [read(wait_for_service(server)) for server in ensemble.servers] == [nodes] * 3
+
+
+@pytest.mark.time_limit(120)
+def test_two_copies_elect_a_leader_after_the_step_that_the_status_names():
+    with three() as ensemble:
+        wait_for_voters(ensemble.start())
+        survivors = ensemble.servers[:2]
+        nodes = write(survivors[0], "kept")
+        for server in ensemble.servers:
+            server.kill()
+        for server in survivors:
+            subprocess.run(["sh", "-ec", "mv data old; cp -a --sparse=always old data"], cwd=server.home, check=True)
+            server.spawn()
+
+        for server in survivors:
+            segment = server.data_dir / "log.0000"
+            drills.wait_for_status(server, f"run `touch` on {segment}")
+            segment.touch()
+        for server in survivors:
+            server.terminate()
+            server.spawn()
+        assert [read(wait_for_service(server)) for server in survivors] == [nodes] * 2
