@@ -1,6 +1,7 @@
 //! Translates the server's configuration into the configuration of each state machine.
 
 use crate::control::ServerShared;
+use crate::os::files::FileDisk;
 use crate::os::sys;
 use crate::os::sys::server_hash_seed;
 use crate::resources::ResourcePlan;
@@ -120,6 +121,7 @@ fn zab_config(config: &Settings, members: &MembersConfig, seed: u64) -> ZabConfi
 
 pub(crate) fn sequencer_config(
     config: &Settings,
+    disk: &FileDisk,
     recovered: &RecoveredLog,
     tree: &TreeView,
     server: &ServerShared,
@@ -133,7 +135,15 @@ pub(crate) fn sequencer_config(
         tree_bytes_max: server.plan.tree_bytes as usize,
         peak_bytes_max: server.plan.peak_bytes() as usize,
         waiting: server.plan.write_queues,
-        zab: zab_config(config, &members, seed),
+        zab: ZabConfig {
+            // A standalone server has no peer that could know of a later write.
+            copied_segment: config
+                .ensemble
+                .as_ref()
+                .and_then(|_| disk.copied_segment(recovered)),
+            has_quarantine: disk.has_quarantine(),
+            ..zab_config(config, &members, seed)
+        },
         members,
         prepare: PrepareConfig {
             auth: auth_config(config),

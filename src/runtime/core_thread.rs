@@ -254,7 +254,14 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         let mut seed = [0; 16];
         getrandom::fill(&mut seed).expect("cannot get random bytes from the kernel");
         let seed = u128::from_le_bytes(seed);
-        let sequencer = sequencer_config(&config, &recovered, tree.view(), &server, seed as u64);
+        let sequencer = sequencer_config(
+            &config,
+            &disk,
+            &recovered,
+            tree.view(),
+            &server,
+            seed as u64,
+        );
         let committed = sequencer.members.known.clone();
         let id = config.server.id;
         let alone = config.ensemble.is_none();

@@ -197,6 +197,13 @@ impl RecoveredLog {
         self.segments.last().map(|last| last.header)
     }
 
+    /// Returns the name of the segment that holds the last record, or `None` if a snapshot does.
+    pub fn segment_of_tail(&self) -> Option<String> {
+        let has_records = |segment: &&LogSegment| segment.header.base.zxid < self.tail.zxid;
+        let segment = self.segments.iter().rfind(has_records)?;
+        Some(file_name(segment.header.slot))
+    }
+
     /// Advances the superblock to the next run, in memory only. For `is_new`, see [`open_as`].
     pub fn next_run(mut self, is_new: bool) -> RecoveredLog {
         let mut next = Superblock {

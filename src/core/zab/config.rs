@@ -54,6 +54,10 @@ pub struct ZabConfig {
     /// After a restart, vote only once enough peers have been heard to reveal that the disk is an
     /// old copy.
     pub rollback_protection: bool,
+    /// The path of the last log segment, if it is a copy. This start then has rollback protection.
+    pub copied_segment: Option<String>,
+    /// Whether an empty disk that replaces lost files has those files in a quarantine directory.
+    pub has_quarantine: bool,
     /// `replication.leader_priority`.
     pub priority: u32,
     /// Seeds the election timer jitter. Differs at every start.
@@ -80,6 +84,8 @@ impl ZabConfig {
             relay_seats: RELAY_SEATS,
             bootstrap_delay_ms: 0,
             rollback_protection: false,
+            copied_segment: None,
+            has_quarantine: true,
             priority: DEFAULT_PRIORITY,
             seed: u64::from(server),
         }

@@ -87,7 +87,8 @@ impl ZabContext {
             voters.on_append(batch);
             watermarks.on_append(batch);
         }
-        let mut restart = RestartGuard::new(config.rollback_protection && last.zxid > Zxid::ZERO);
+        let may_be_copy = config.rollback_protection || config.copied_segment.is_some();
+        let mut restart = RestartGuard::new(may_be_copy && last.zxid > Zxid::ZERO);
         restart.check_overlap(&voters, config.server);
         ZabContext {
             now_ms,

@@ -206,6 +206,12 @@ impl Obstacle {
                 "too few voters are responding; no response from: {}",
                 silent?
             ),
+            Obstacle::Quarantined if !cx.config.has_quarantine => {
+                "this server started on an empty directory, because its files were moved or hidden \
+                 by a mount, and no responding voter has data. Stop the servers, undo the move or \
+                 mount, and start them again: the files are unchanged"
+                    .into()
+            }
             Obstacle::Quarantined => {
                 let remedy = "restore a backup, or rebuild the ensemble from the quarantined \
                               files with `falconer recover`";
@@ -236,7 +242,7 @@ impl Obstacle {
             }
             Obstacle::NoIntactQuorum => explain_lost_disks(cx, responses, silent),
             Obstacle::OwnLog(Rejection::RollbackProtection(block)) => {
-                explain_protection(block, responses, silent)?
+                explain_protection(cx, block, responses, silent)?
             }
             Obstacle::OwnLog(_) => {
                 format!(
@@ -265,7 +271,8 @@ fn explain_lost_disks(cx: &ZabContext, responses: &Responses, silent: Option<Str
         .iter()
         .max_by_key(|(_, r)| r.last.zxid)
         .expect("a quorum has responded");
-    let is_protected = matches!(cx.check_own_log(), Err(Rejection::RollbackProtection(_)));
+    let is_protected = cx.config.rollback_protection
+        && matches!(cx.check_own_log(), Err(Rejection::RollbackProtection(_)));
     let sentences = [
         lost(false).map(|servers| format!("servers with new disks cannot vote yet: {servers}. ")),
         lost(true)
@@ -292,6 +299,7 @@ fn explain_lost_disks(cx: &ZabContext, responses: &Responses, silent: Option<Str
 }
 
 fn explain_protection(
+    cx: &ZabContext,
     block: RestartBlock,
     responses: &Responses,
     silent: Option<String>,
@@ -319,8 +327,15 @@ fn explain_protection(
              must lead. Start all current voters"
         ),
     };
-    Some(format!(
-        "replication.rollback_protection is on, and {cause}. If no disk is an old copy, you can \
-         restart with the setting off"
-    ))
+    let copied = cx.config.copied_segment.as_ref();
+    Some(match copied.filter(|_| !cx.config.rollback_protection) {
+        Some(path) => format!(
+            "this server's log was put back from a copy, and {cause}. If they are gone for good, \
+             run `touch` on {path} and restart this server; writes that only they have are then lost"
+        ),
+        None => format!(
+            "replication.rollback_protection is on, and {cause}. If no disk is an old copy, you can \
+             restart with the setting off"
+        ),
+    })
 }
