@@ -158,9 +158,13 @@ impl TreeLookup {
                     "nodes_below": below,
                 }))
             }
-            [Response::Page(names, more, _)] => {
-                Ok(json!({ "names": names.iter().collect::<Vec<_>>(), "more": more }))
-            }
+            [Response::Page(names, more, stat)] => Ok(json!({
+                "names": names.iter().collect::<Vec<_>>(),
+                "more": more,
+                "total": stat.num_children,
+                "pzxid": format!("0x{:x}", stat.pzxid),
+                "cversion": stat.cversion,
+            })),
             _ => unreachable!("response type does not match the request"),
         }
     }
@@ -171,7 +175,13 @@ impl TreeLookup {
             Code::NO_NODE => (404, format!("Node {path} does not exist.")),
             Code::NO_AUTH => (403, format!("The ACL of {path} denies read access.")),
             Code::BAD_ARGUMENTS => (400, format!("{path} is not a valid path.")),
-            refused => (400, format!("{path}: {}", refused.name())),
+            refused => (
+                400,
+                format!(
+                    "Cannot read {path}: the server responded with the error {}.",
+                    refused.name()
+                ),
+            ),
         };
         HttpResponse::refusal(status, &why)
     }

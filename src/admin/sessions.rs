@@ -258,6 +258,39 @@ impl EnsembleSessions {
         }
     }
 
+    /// Lists the visible ephemeral nodes whose path contains `text` first, ignoring case. A filter
+    /// then finds a session by any of its nodes, although only a few are listed.
+    pub fn list_matching_paths(
+        &mut self,
+        view: &TreeView,
+        text: &str,
+        is_visible: impl Fn(&str) -> bool,
+    ) {
+        let text = text.to_lowercase();
+        let connected = self
+            .connected
+            .sessions
+            .iter_mut()
+            .map(|DetailedSession { base, .. }| (&base.id, base.ephemerals, &mut base.paths));
+        let disconnected = self
+            .disconnected
+            .iter_mut()
+            .map(|session| (&session.id, session.ephemerals, &mut session.paths));
+
+        for (id, count, paths) in connected.chain(disconnected) {
+            let id = u64::from_str_radix(id.trim_start_matches("0x"), 16);
+            let Some(id) = id.ok().filter(|_| count > paths.len()) else {
+                continue;
+            };
+            let mut matching = view.ephemerals(id as i64);
+            matching.retain(|path| path.to_lowercase().contains(&text) && is_visible(path));
+            matching.truncate(PATHS_MAX);
+            paths.retain(|path| !matching.contains(path));
+            paths.splice(..0, matching);
+            paths.truncate(PATHS_MAX);
+        }
+    }
+
     pub fn paths_mut(&mut self) -> impl Iterator<Item = &mut String> {
         let connected = self
             .connected

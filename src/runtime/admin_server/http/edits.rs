@@ -1,14 +1,14 @@
 //! Applies the tree changes that operators request over HTTP, each through its own
 //! [`InternalClient`].
 
-use super::Outcome;
 use super::guard::Call;
-use super::link::InternalClient;
-use falconer_admin::changes::TreeWrite;
-use falconer_admin::web::HttpResponse;
+use super::link::{InternalClient, unavailable};
+use falconer_admin::changes::{TreeWrite};
+use falconer_admin::web::{HttpResponse};
+use super::tree::{read_permission};
+use super::{Outcome, unblock};
 use falconer_client::SessionTicket;
-use falconer_wire::code::Code;
-use falconer_wire::extension::ExtensionRequest;
+use falconer_core::tree::path;
 use falconer_wire::request::Request;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -25,28 +25,44 @@ pub(super) async fn write(call: Call) -> Outcome {
         call.head.uri.path(),
         call.query(),
         &body,
+        call.state.operators.auth(),
     )
     .expect("the route is a tree write");
     let change = change.map_err(|why| HttpResponse::refusal(400, &why))?;
-    // A recursive removal succeeds for a missing node, which this API reports.
-    if let Request::Extension(ExtensionRequest::RemoveRecursive { path, .. }) = change.request()
-        && call.state.view().await?.find(&path).is_none()
-    {
-        return Ok(change.answer(Err(Code::NO_NODE)));
-    }
     tracing::info!(
         user = %call.user(),
         address = %call.peer.ip(),
         change = %change.told(),
         "change requested over HTTP"
     );
-    let response = with_write_timeout(InternalClient::execute(
-        &call,
-        SessionTicket::default(),
-        SESSION_MS,
-        &change.request(),
-    ))
-    .await?;
+    with_write_timeout(async {
+        let mut client = InternalClient::open(&call, SessionTicket::default(), SESSION_MS)
+            .map_err(unavailable)?;
+        let outcome = apply(&call, &mut client, change).await;
+        client.close().await;
+        outcome
+    })
+    .await
+}
+
+async fn apply(call: &Call, client: &mut InternalClient, mut change: TreeWrite) -> Outcome {
+    if change.depends_on_tree() {
+        // A follower may lag, and would then compare with a node that has been replaced.
+        let sync = Request::Sync {
+            path: path::ROOT.into(),
+        };
+        if let Err(code) = client.call(&sync).await.map_err(unavailable)?.record {
+            return Ok(change.answer(Err(code)));
+        }
+        let view = call.state.view().await?;
+        let may_read = read_permission(call, view.clone());
+        let frame_bytes_max = call.state.body_bytes_max;
+        change = unblock(move || change.resolve(&view, &may_read, frame_bytes_max)).await??;
+    }
+
+    let mut buffer = Vec::new();
+    let request = change.request(&mut buffer);
+    let response = client.call(&request).await.map_err(unavailable)?;
     Ok(change.answer(response.record.as_deref().map_err(|code| *code)))
 }
 

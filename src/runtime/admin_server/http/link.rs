@@ -41,6 +41,14 @@ pub(super) fn connect(call: &Call) -> io::Result<Pair> {
     Ok(ours)
 }
 
+/// Returns the response for a change whose connection has failed.
+pub(super) fn unavailable(error: io::Error) -> HttpResponse {
+    HttpResponse::refusal(
+        503,
+        &format!("This server cannot apply the change: {error}"),
+    )
+}
+
 impl InternalClient {
     /// Connects to a shard. The server clamps the session timeout `timeout_ms` to its limits.
     pub(super) fn open(
@@ -65,19 +73,17 @@ impl InternalClient {
         timeout_ms: u32,
         request: &Request<'_>,
     ) -> Outcome<InternalResponse> {
-        let unavailable = |error| {
-            HttpResponse::refusal(
-                503,
-                &format!("This server cannot apply the change: {error}"),
-            )
-        };
         let mut client = InternalClient::open(call, ticket, timeout_ms).map_err(unavailable)?;
         let response = client.call(request).await.map_err(unavailable)?;
         if !matches!(request, Request::CloseSession) {
-            // The request has been executed. If the session cannot be closed, it expires.
-            let _ = client.call(&Request::CloseSession).await;
+            client.close().await;
         }
         Ok(response)
+    }
+
+    /// Closes the session. If that fails, the session expires.
+    pub(super) async fn close(mut self) {
+        let _ = self.call(&Request::CloseSession).await;
     }
 
     /// Sends a request and waits for the response.

@@ -28,6 +28,7 @@ pub(super) async fn list(call: Call) -> Outcome {
     let views = before.zip(call.state.view().await.ok());
     let mask = call.path_mask().await;
     let has_learners = call.state.server.expects_learners;
+    let wanted = call.parameter("ephemeral");
     unblock(move || {
         let merged = MergedResponse::of(responses, MemberSessions::merge);
         let mut sessions = EnsembleSessions::of(
@@ -35,6 +36,15 @@ pub(super) async fn list(call: Call) -> Outcome {
             views.as_ref().map(|(before, after)| (&**before, &**after)),
             has_learners,
         );
+        if let Some((_, view)) = views.filter(|_| !wanted.is_empty()) {
+            // A match among the hidden paths would reveal their names, one letter at a time.
+            let is_visible = |path: &str| {
+                let mut shown = path.to_owned();
+                mask(&mut shown);
+                shown == path
+            };
+            sessions.list_matching_paths(&view, &wanted, is_visible);
+        }
         for path in sessions.paths_mut() {
             mask(path);
         }

@@ -4,6 +4,7 @@
 
 use super::guard::Call;
 use super::{Outcome, unblock};
+use crate::admin::changes::{fingerprint};
 use crate::control::CoreMessage;
 use falconer_admin::api::{self, MergedResponse, NodeWatchers, TreeLookup};
 use falconer_admin::fourletter::{WATCHERS, path_argument};
@@ -12,6 +13,7 @@ use falconer_core::acl::identities::Identities;
 use falconer_core::acl::{perm, permits};
 use falconer_core::tree::{NodeRef, TreeView, path};
 use serde_json::{Value, json};
+use std::sync::Arc;
 use tokio::sync::oneshot;
 
 pub(super) async fn identity(call: Call) -> HttpResponse {
@@ -98,9 +100,11 @@ pub(super) async fn search(call: Call) -> Outcome {
 pub(super) async fn size(call: Call) -> Outcome {
     let path = call.parameter("path");
     let size = traverse(&call, move |view, may_read| match view.find(&path) {
-        Some(node) if may_read(node) => {
-            Ok(json!({ "nodes_below": node.descendants(), "bytes_below": node.bytes_below() }))
-        }
+        Some(node) if may_read(node) => Ok(json!({
+            "nodes_below": node.descendants(),
+            "bytes_below": node.bytes_below(),
+            "fingerprint": fingerprint(node),
+        })),
         Some(_) => Err(HttpResponse::refusal(
             403,
             &format!("The ACL of {path} does not allow you to read it."),
@@ -126,20 +130,25 @@ async fn traverse(
         .acquire_owned()
         .await
         .expect("the semaphore is never closed");
-    let state = call.state.clone();
     let view = call.state.view().await?;
-    let ids = Identities::new(call.ids.clone());
+    let may_read = read_permission(call, view.clone());
     let found = unblock(move || {
         // The thread owns the permit, because it continues if the caller disconnects.
         let _permit = permit;
-        traversal(&view, &|node| {
-            permits(
-                state.operators.auth(),
-                view.acl(node.acl_id()),
-                perm::READ,
-                &ids,
-            )
-        })
+        traversal(&view, &may_read)
     });
     Ok(HttpResponse::json(found.await??.to_string()))
+}
+
+/// Returns a function that tells whether the caller may read a node of `view`.
+pub(super) fn read_permission(
+    call: &Call,
+    view: Arc<TreeView>,
+) -> impl Fn(NodeRef<'_>) -> bool + Send + use<> {
+    let state = call.state.clone();
+    let ids = Identities::new(call.ids.clone());
+    move |node| {
+        let acl = view.acl(node.acl_id());
+        permits(state.operators.auth(), acl, perm::READ, &ids)
+    }
 }

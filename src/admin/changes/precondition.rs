@@ -1,0 +1,107 @@
+//! Ties a write to the nodes that its caller has seen. Versions and counts cannot do that, because
+//! a node that is deleted and created again starts at version 0. Zxids can.
+
+use falconer_core::tree::NodeRef;
+use falconer_wire::extension::ExtensionRequest;
+use falconer_wire::record::Stat;
+use falconer_wire::request::Request;
+use std::collections::VecDeque;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+/// As a field of an expected Stat, -1 matches any value.
+const ANY_STAT: Stat = Stat {
+    czxid: -1,
+    mzxid: -1,
+    ctime: -1,
+    mtime: -1,
+    version: -1,
+    cversion: -1,
+    aversion: -1,
+    ephemeral_owner: -1,
+    data_length: -1,
+    num_children: -1,
+    pzxid: -1,
+};
+/// The size of a check in a multi, without its path: header, path length, version and Stat.
+const CHECK_BYTES: usize = 9 + 4 + 4 + 68;
+
+/// The fields of a node's Stat that a write requires. `None` matches any value.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct ExpectedStat {
+    pub czxid: Option<i64>,
+    pub mzxid: Option<i64>,
+    pub pzxid: Option<i64>,
+    pub version: Option<i32>,
+    pub aversion: Option<i32>,
+}
+
+impl ExpectedStat {
+    pub(super) fn is_any(&self) -> bool {
+        *self == ExpectedStat::default()
+    }
+
+    /// Returns a check that the leader evaluates in the same transaction as the write.
+    pub(super) fn check<'a>(&self, path: &'a str) -> Request<'a> {
+        Request::Extension(ExtensionRequest::CheckStat {
+            path: path.into(),
+            version: self.version.unwrap_or(-1),
+            stat: Stat {
+                czxid: self.czxid.unwrap_or(-1),
+                mzxid: self.mzxid.unwrap_or(-1),
+                pzxid: self.pzxid.unwrap_or(-1),
+                aversion: self.aversion.unwrap_or(-1),
+                ..ANY_STAT
+            },
+        })
+    }
+}
+
+/// Returns the nodes of a subtree that have children, breadth first. Their `pzxid` changes whenever
+/// a node of the subtree is deleted or replaced. A new child of a leaf changes the node count.
+fn parents(top: NodeRef<'_>) -> impl Iterator<Item = NodeRef<'_>> {
+    let has_children = |node: &NodeRef<'_>| node.num_children() > 0;
+    let mut queue = VecDeque::from_iter(Some(top).filter(has_children));
+    std::iter::from_fn(move || {
+        let node = queue.pop_front()?;
+        if node.descendants() > node.num_children() {
+            queue.extend(node.child_nodes().filter(has_children));
+        }
+        Some(node)
+    })
+}
+
+/// Returns a text that changes when a node of the subtree is created or deleted.
+pub fn fingerprint(top: NodeRef<'_>) -> String {
+    let mut hasher = DefaultHasher::new();
+    (top.czxid().0, top.descendants()).hash(&mut hasher);
+    for node in parents(top) {
+        (node.name(), node.czxid().0, node.pzxid().0).hash(&mut hasher);
+    }
+    format!("{:016x}", hasher.finish())
+}
+
+/// Returns the checks that a subtree still has its present nodes, as far as they fit in
+/// `bytes_max`. A check needs read permission and a delete does not, so other nodes get none.
+pub(super) fn subtree_checks(
+    top: NodeRef<'_>,
+    may_read: &dyn Fn(NodeRef<'_>) -> bool,
+    bytes_max: usize,
+) -> Vec<(String, ExpectedStat)> {
+    let check = |node: NodeRef<'_>| {
+        let expected = ExpectedStat {
+            czxid: Some(node.czxid().into()),
+            pzxid: Some(node.pzxid().into()),
+            ..ExpectedStat::default()
+        };
+        (node.path(), expected)
+    };
+    let mut bytes = 0;
+    parents(top)
+        .filter(|node| may_read(*node))
+        .map(check)
+        .take_while(|(path, _)| {
+            bytes += CHECK_BYTES + path.len();
+            bytes <= bytes_max
+        })
+        .collect()
+}
