@@ -49,6 +49,9 @@ pub(crate) fn findings_over(
     } else if leaders.len() > 1 && !is_split {
         found.separate_ensembles(&leaders);
     }
+    // A follower that serves has a leader, whether or not that leader responds here.
+    let has_leader = !leaders.is_empty()
+        || statuses(servers).any(|status| status.serving && status.leader.is_some());
     for seen in servers {
         let refusal = statuses(servers).find_map(|status| status.obstacles.refusal_of(seen.id));
         match (&seen.status, &seen.error, refusal) {
@@ -67,7 +70,10 @@ pub(crate) fn findings_over(
                 );
                 found.add(Severity::Warning, what, format!("Reason: {reason}."));
             }
-            (None, why, None) => found.unresponsive(&seen.name(), why.as_ref(), servers.len() == 1),
+            (None, why, None) => {
+                let consequence = lost_tolerance(seen, servers, listed).filter(|_| has_leader);
+                found.unresponsive(&seen.name(), why.as_ref(), servers.len() == 1, consequence);
+            }
         }
     }
     found.learners(servers);
@@ -87,6 +93,30 @@ pub(crate) fn findings_over(
     found.slow_writes(servers);
     found.0.sort_by_key(|finding| finding.severity);
     found.0
+}
+
+/// Says what the absence of a server costs an ensemble that still has a quorum. An observer's costs
+/// no tolerance.
+fn lost_tolerance(
+    absent: &SurveyedServer,
+    servers: &[SurveyedServer],
+    listed: &[ListedServer],
+) -> Option<String> {
+    let is_voter = |seen: &SurveyedServer| {
+        !listed
+            .iter()
+            .any(|member| member.id == seen.id && member.is_observer)
+    };
+    let absent_voters = servers
+        .iter()
+        .filter(|seen| is_voter(seen) && seen.status.is_none() && !seen.is_unknown())
+        .count();
+    is_voter(absent).then(|| match absent_voters {
+        1 => "Until it is back, the ensemble tolerates one failure fewer.".into(),
+        count => {
+            format!("With {count} voters down, the ensemble tolerates {count} failures fewer.")
+        }
+    })
 }
 
 /// Returns the names of the serving leaders. A standalone server counts as one.

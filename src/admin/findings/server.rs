@@ -40,15 +40,20 @@ pub(super) fn has_slow_disk(status: &ServerStatus) -> bool {
 
 impl FindingList {
     /// Reports a server that did not respond. `alone` is true if it is the only known server.
-    pub(super) fn unresponsive(&mut self, name: &str, error: Option<&SurveyError>, alone: bool) {
-        let (severity, rest) = if alone {
-            (Severity::Broken, "")
+    /// `consequence` is a sentence on what its absence means for the ensemble.
+    pub(super) fn unresponsive(
+        &mut self,
+        name: &str,
+        error: Option<&SurveyError>,
+        alone: bool,
+        consequence: Option<String>,
+    ) {
+        let severity = if alone {
+            Severity::Broken
         } else {
-            (
-                Severity::Warning,
-                " Until it is back, the ensemble tolerates one failure fewer.",
-            )
+            Severity::Warning
         };
+        let rest = consequence.map_or(String::new(), |sentence| format!(" {sentence}"));
 
         let why = error.map_or("no response", SurveyError::as_str);
         match error {

@@ -109,6 +109,38 @@ fn unresponsive_and_loading_servers_are_reported() {
 }
 
 #[test]
+fn lost_tolerance_is_reported_only_while_a_quorum_remains() {
+    let advice_without = |count: u16, gone: &[u16], observer: u16| {
+        let role = |id| {
+            if id == observer {
+                "observer"
+            } else {
+                "participant"
+            }
+        };
+        let lines: Vec<_> = (1..=count)
+            .map(|id| format!("server.{id}=a:1:2:{}", role(id)))
+            .collect();
+        let mut servers: Vec<_> = (1..=count).map(|id| server(id, "leader")).collect();
+        for seen in &mut servers[1..] {
+            status(seen).mode = "follower".into();
+            if gone.contains(&seen.id) {
+                seen.status = None;
+                seen.error = Some(SurveyError::Refused);
+            }
+        }
+        status(&mut servers[0]).serving = gone.len() * 2 < count.into();
+        let found = findings(&servers, &crate::membership::servers(&lines.join("\n")));
+        let last = found.iter().rfind(|f| f.what.contains("is not responding"));
+        last.unwrap().advice.clone()
+    };
+    assert!(advice_without(3, &[3], 0).ends_with("tolerates one failure fewer."));
+    assert!(advice_without(5, &[4, 5], 0).ends_with("tolerates 2 failures fewer."));
+    assert!(!advice_without(3, &[2, 3], 0).contains("tolerates"));
+    assert!(!advice_without(4, &[4], 4).contains("tolerates"));
+}
+
+#[test]
 fn a_missing_leader_is_the_first_finding() {
     let (mut servers, listed) = three();
     for gone in [1, 2] {
