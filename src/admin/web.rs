@@ -99,14 +99,17 @@ macro_rules! asset {
     };
 }
 
-pub static CONSOLE: [ConsoleAsset; 21] = [
+pub static CONSOLE: [ConsoleAsset; 26] = [
     asset!("/", "index.html", "text/html"),
     asset!("/console/falcon.svg", "falcon.svg", "image/svg+xml"),
     asset!("/console/style.css", "style.css", "text/css"),
+    asset!("/console/acl-editor.js", "acl-editor.js", "text/javascript"),
     asset!("/console/app.js", "app.js", "text/javascript"),
     asset!("/console/backup.js", "backup.js", "text/javascript"),
     asset!("/console/changes.js", "changes.js", "text/javascript"),
     asset!("/console/charts.js", "charts.js", "text/javascript"),
+    asset!("/console/children.js", "children.js", "text/javascript"),
+    asset!("/console/conflict.js", "conflict.js", "text/javascript"),
     asset!("/console/dialog.js", "dialog.js", "text/javascript"),
     asset!(
         "/console/disconnected.js",
@@ -123,8 +126,10 @@ pub static CONSOLE: [ConsoleAsset; 21] = [
         "node-history.js",
         "text/javascript"
     ),
+    asset!("/console/outage.js", "outage.js", "text/javascript"),
     asset!("/console/overview.js", "overview.js", "text/javascript"),
     asset!("/console/patch.js", "patch.js", "text/javascript"),
+    asset!("/console/search.js", "search.js", "text/javascript"),
     asset!("/console/sessions.js", "sessions.js", "text/javascript"),
     asset!("/console/text.js", "text.js", "text/javascript"),
     asset!("/console/top.js", "top.js", "text/javascript"),

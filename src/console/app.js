@@ -1,8 +1,9 @@
 // The frame of the console: which page is shown, when it asks again, and the few things that all pages use. No page keeps
 // what the server does not: every one is drawn from what was last answered.
 
-import { authorization, signIn, signOut } from "./identity.js";
+import { authorization, onSignInEnded, signIn } from "./identity.js";
 import { members } from "./members.js";
+import { discoverConsoles, hideOutage, showOutage } from "./outage.js";
 import { overview } from "./overview.js";
 import { patchChildren } from "./patch.js";
 import { sessions } from "./sessions.js";
@@ -11,6 +12,11 @@ import { tree } from "./tree.js";
 
 const PAGES = { overview, members, tree, sessions, top };
 const REFRESH_MS = 2000;
+/** A refresh that hears nothing for this long shows the state as unknown, and keeps waiting. */
+const SILENCE_MS = 3000;
+const NOTICE_MS = 15000;
+const NOT_RESPONDING = "The server is not responding.";
+let lastResponseMs = 0;
 
 /** An element with attributes and children; a function becomes a listener, null is left out. */
 export function h(tag, attributes = {}, ...children) {
@@ -34,8 +40,10 @@ export function question(name, query) {
 export async function call(url, { method = "GET", body, authorization: shown = authorization(), patience_ms = 20000, signal = AbortSignal.timeout(patience_ms) } = {}) {
   const headers = shown ? { Authorization: shown } : {};
   const answer = await fetch(url, { method, body, headers, cache: "no-store", signal });
+  lastResponseMs = performance.now();
   if (answer.ok) return answer;
-  if (answer.status === 401) signOut();
+  // A late refusal of earlier credentials, or a failed attempt to sign in, must not end the current sign-in.
+  if (answer.status === 401 && shown && shown === authorization()) onSignInEnded();
   const text = await answer.text();
   let why = text.trim();
   try { why = JSON.parse(text).error; } catch { /* It is a line of text. */ }
@@ -60,6 +68,9 @@ export class Refusal extends Error {
     this.status = status;
   }
 }
+
+/** Returns the sentence for a failed request. */
+export const explain = (error) => (error instanceof Refusal ? error.message : NOT_RESPONDING);
 
 const UNITS = [[1e9, "G"], [1e6, "M"], [1e4, "k", 1e3]];
 const THREE = new Intl.NumberFormat("en", { minimumSignificantDigits: 3, maximumSignificantDigits: 3 });
@@ -118,19 +129,49 @@ const main = document.getElementById("page");
 const lost = document.getElementById("lost");
 /** Replaces a page whose data the server refuses to send. */
 const refused = h("section.card.refused", { role: "status" });
+const notice = document.getElementById("notice");
 let shown = null;
 let timer = 0;
+let noticeTimer = 0;
+/** Counts refreshes, so that the outcome of an old one does not overwrite that of a newer one. */
+let [started, settled] = [0, 0];
+
+/** Shows a sentence for a while, on whichever page is open. An empty one removes it. */
+export function notify(text) {
+  Object.assign(notice, { textContent: text, hidden: !text });
+  clearTimeout(noticeTimer);
+  noticeTimer = setTimeout(() => { notice.hidden = true; }, NOTICE_MS);
+}
+
+/** Decodes an address. A typed one may have a % that starts no escape, which stands for itself. */
+function decode(text) {
+  return text.replace(/(?:%[0-9a-f]{2})+/gi, (escapes) => {
+    try { return decodeURIComponent(escapes); } catch { return escapes; }
+  });
+}
 
 function place() {
-  const path = decodeURIComponent(location.hash.slice(1)) || "/";
+  const path = decode(location.hash.slice(1)) || "/";
   const name = path.split("/")[1] || "overview";
-  return PAGES[name] ? { name, rest: path.slice(name.length + 1) } : { name: "overview", rest: "" };
+  return Object.hasOwn(PAGES, name) ? { name, rest: path.slice(name.length + 1) } : { name: "overview", rest: "" };
 }
 
 /** Shows the page again, for somebody else or after a change. */
 export function reopen() {
   shown.page.open?.(place().rest);
   refresh();
+}
+
+/** Builds the page anew. Everything that it has fetched is discarded, and so are the responses still to come. */
+export function rebuild() {
+  mount(shown.name, shown.page.resumeFrom?.());
+  reopen();
+}
+
+function mount(name, resumeFrom) {
+  shown?.page.pause?.();
+  shown = { name, page: PAGES[name](resumeFrom), refreshedMs: 0 };
+  main.replaceChildren(lost, ...shown.page.element.childNodes);
 }
 
 function open() {
@@ -141,33 +182,52 @@ function open() {
   }
   document.title = name === "overview" ? "Falconer" : `${name[0].toUpperCase()}${name.slice(1)} – Falconer`;
   if (shown?.name !== name) {
-    shown?.page.pause?.();
-    shown = { name, page: PAGES[name]() };
-    main.replaceChildren(...shown.page.element.childNodes);
+    mount(name);
     scrollTo(0, 0);
   }
   shown.page.open?.(rest);
   refresh();
 }
 
+/** Shows how a refresh has ended: `error` is null if it has succeeded. */
+function showOutcome(error) {
+  const isOutage = error && !(error instanceof Refusal && error.status < 500);
+  if (isOutage) {
+    shown.page.interrupt?.();
+    showOutage(explain(error), shown.refreshedMs);
+  } else {
+    hideOutage();
+  }
+  if (!error) shown.refreshedMs = Date.now();
+  if (!error || isOutage) return refused.remove();
+  const button = h("button.button", { type: "button", id: "sign-in", click: signIn }, "Sign in");
+  renew(refused, h("p", {}, error.message), error.status === 401 ? button : null);
+  if (!refused.isConnected) main.append(refused);
+}
+
 /** Refreshes the current page now. A failure is shown on the page, so the promise never rejects. */
 export async function refresh() {
   clearTimeout(timer);
+  // The page is refreshed when it becomes visible again.
+  if (document.hidden) return;
   const { page } = shown;
-  try {
-    if (!document.hidden) await page.refresh?.();
-    lost.hidden = true;
-    refused.remove();
-  } catch (error) {
-    lost.hidden = error instanceof Refusal;
-    if (error instanceof Refusal && page === shown.page) {
-      const button = h("button.button", { type: "button", id: "sign-in", click: signIn }, "Sign in");
-      renew(refused, h("p", {}, error.message), error.status === 401 ? button : null);
-      if (!refused.isConnected) main.append(refused);
-    }
-  }
+  const number = ++started;
+  const isCurrent = () => page === shown.page && number > settled;
+  const checkSilence = () => {
+    const leftMs = lastResponseMs + SILENCE_MS - performance.now();
+    if (leftMs > 0) watchdog = setTimeout(checkSilence, leftMs);
+    else if (isCurrent()) showOutcome(new Error("no response"));
+  };
+  let watchdog = setTimeout(checkSilence, SILENCE_MS);
+
+  discoverConsoles();
+  const error = await page.refresh().then(() => null, (failure) => failure);
+  clearTimeout(watchdog);
+  if (!isCurrent()) return;
+  settled = number;
+  showOutcome(error);
   clearTimeout(timer);
-  if (page === shown.page) timer = setTimeout(refresh, REFRESH_MS);
+  timer = setTimeout(refresh, REFRESH_MS);
 }
 
 const theme = localStorage.theme ?? (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light");

@@ -1,6 +1,6 @@
 // The whole ensemble as one file, and back. The file is a snapshot as ZooKeeper writes it, so that its servers can start from it, too.
 
-import { Refusal, bytes, call, h } from "./app.js";
+import { Refusal, bytes, call, clock, h } from "./app.js";
 import { dialog, field } from "./dialog.js";
 import { isSignedIn, signIn } from "./identity.js";
 
@@ -26,7 +26,7 @@ async function save(button, problem) {
   }
 }
 
-function restore() {
+function restore(done) {
   const file = h("input.field", { type: "file", required: true });
   const size = h("small");
   file.addEventListener("change", () => { size.textContent = file.files.length ? bytes(file.files[0].size) : ""; });
@@ -43,16 +43,18 @@ function restore() {
     async act() {
       if (typed.value !== WORD) throw new Refusal(`Type ${WORD} exactly to confirm.`);
       await call(await command("restore"), { method: "POST", body: file.files[0], patience_ms: PATIENCE_MS });
+      done.textContent = `Restored ${file.files[0].name} at ${clock(Date.now())}. All sessions were closed.`;
     },
   });
 }
 
 export function backup() {
   const problem = h("p.warning", { role: "status" });
+  const done = h("p.done", { role: "status" });
   const take = h("button.button.plain", { type: "button", click: () => save(take, problem) }, "Download a backup");
-  const actions = h("div.actions", {}, take, h("button.button.plain", { type: "button", click: restore }, "Restore …"));
+  const actions = h("div.actions", {}, take, h("button.button.plain", { type: "button", click: () => restore(done) }, "Restore …"));
   const invitation = h("button.link", { type: "button", click: signIn }, "Sign in to download or restore a backup");
-  const about = h("div", {}, h("h2", {}, "Backup"), h("p.quiet", {}, "A snapshot of the current tree, in one file."), problem);
+  const about = h("div", {}, h("h2", {}, "Backup"), h("p.quiet", {}, "A snapshot of the current tree, in one file."), problem, done);
   const refresh = () => {
     actions.hidden = !isSignedIn();
     invitation.hidden = isSignedIn();

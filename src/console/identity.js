@@ -1,6 +1,6 @@
 // Who has signed in. What was typed stays in this tab of the browser, ends with it, and goes along with every question.
 
-import { ask, h, reopen } from "./app.js";
+import { Refusal, ask, h, notify, rebuild, reopen } from "./app.js";
 import { dialog, field } from "./dialog.js";
 
 const button = document.getElementById("identity");
@@ -17,11 +17,18 @@ function show() {
   button.classList.toggle("known", Boolean(user));
 }
 
-/** Also when the server does not know somebody any more. */
-export function signOut() {
+function signOut() {
   sessionStorage.removeItem("authorization");
   sessionStorage.removeItem("user");
   show();
+  // The page may show names and values that only this user may read.
+  rebuild();
+}
+
+/** Signs out because the server no longer accepts the credentials. */
+export function onSignInEnded() {
+  signOut();
+  notify("Your sign-in has ended. A server issues a new token when it restarts.");
 }
 
 const base64 = (text) => btoa(String.fromCharCode(...new TextEncoder().encode(text)));
@@ -29,7 +36,7 @@ const base64 = (text) => btoa(String.fromCharCode(...new TextEncoder().encode(te
 export function signIn() {
   const user = h("input.field", { name: "username", autocomplete: "username", autocapitalize: "none", spellcheck: "false" });
   const password = h("input.field", { name: "password", type: "password", autocomplete: "current-password", required: true });
-  dialog({
+  return dialog({
     title: "Sign in",
     body: [
       field("User", user, "Leave this empty to use the token in the data directory."),
@@ -37,12 +44,16 @@ export function signIn() {
       h("p.quiet", {}, "Sign in as the super user, or as a digest user with all permissions in the ACL of /."),
     ],
     action: "Sign in",
+    isSignIn: true,
     async act() {
+      // The browser would not send such a header.
+      if (!user.value && /[^ -~]/.test(password.value.trim())) throw new Refusal("This is not a token. To sign in with a password, enter the user too.");
       const shown = user.value ? `Basic ${base64(`${user.value}:${password.value}`)}` : `Bearer ${password.value.trim()}`;
       const identity = await ask("identity", { authorization: shown });
       sessionStorage.authorization = shown;
       sessionStorage.user = identity.user;
       show();
+      notify("");
       reopen();
     },
   });
@@ -51,6 +62,5 @@ export function signIn() {
 button.addEventListener("click", () => {
   if (!isSignedIn()) return signIn();
   signOut();
-  reopen();
 });
 show();

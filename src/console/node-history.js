@@ -1,6 +1,6 @@
 // A node's changes, from the log that the server retains. They are loaded on request, because the server scans its whole log.
 
-import { Refusal, ask, bytes, count, h, question } from "./app.js";
+import { ask, bytes, count, explain, h, question } from "./app.js";
 import { isSignedIn, signIn } from "./identity.js";
 import { dataOf, hex, textOf } from "./node.js";
 
@@ -11,7 +11,8 @@ const LABELS = {
   set_acl: "ACL set",
   delete: "Deleted",
   delete_ancestor: "Ancestor deleted recursively",
-  closed: "Deleted because its session was closed",
+  // The log records both alike.
+  closed: "Deleted because its session was closed by its client or by an operator",
   expired: "Deleted because its session expired",
   session_ended: "Deleted because its session ended",
   restore: "Restore of a backup requested",
@@ -28,7 +29,8 @@ export function changedValue(change) {
 function entry(change) {
   const { user, address, session, zxid, time_ms } = change;
   const client = [user || null, address ? `from ${address}` : null, `session ${session}`].filter(Boolean).join(" ");
-  const details = `${new Date(time_ms).toLocaleString()}, zxid ${zxid}, ${session === "0x0" ? "by the server" : client}`;
+  const role = change.change === "session_ended" ? "owned by " : "";
+  const details = `${new Date(time_ms).toLocaleString()}, zxid ${zxid}, ${session === "0x0" ? "by the server" : role + client}`;
   return h("li", {}, h("b", {}, LABELS[change.cause ?? change.change]), " ", h("small.quiet", {}, details), changedValue(change));
 }
 
@@ -42,15 +44,17 @@ function list({ changes, total, since_ms }) {
 export function nodeHistory(path) {
   const body = h("div");
   const load = async () => {
-    button.disabled = true;
+    // Not `disabled`, which would take the focus from a keyboard user.
+    if (button.ariaDisabled) return;
+    button.ariaDisabled = "true";
     body.replaceChildren(h("p.quiet", {}, "Reading the log …"));
     try {
       body.replaceChildren(...list(await ask(question("node/history", { path }), { patience_ms: TIMEOUT_MS })));
       button.textContent = "Reload history";
     } catch (error) {
-      body.replaceChildren(h("p.warning", {}, error instanceof Refusal ? error.message : "The server is not responding."));
+      body.replaceChildren(h("p.warning", {}, explain(error)));
     } finally {
-      button.disabled = false;
+      button.ariaDisabled = null;
     }
   };
   const button = isSignedIn()

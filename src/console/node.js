@@ -1,6 +1,6 @@
 // One node in words: its data as text, JSON or bytes, what Stat and the access control list mean, who watches it.
 
-import { ask, bytes, count, h, missing, question, renew, span } from "./app.js";
+import { ask, bytes, count, explain, h, missing, question, renew, span } from "./app.js";
 import { indentJson } from "./text.js";
 
 export const PERMISSIONS = [
@@ -8,14 +8,22 @@ export const PERMISSIONS = [
 ];
 /** Nodes below, up to which their bytes are added up without being asked for. */
 const QUICK = 100_000;
+/** Enough for a sequence number and the word before it, as in `__lock__0000000007`. */
+const NAME_END_LENGTH = 18;
 
 export const link = (path) => `#/tree${path.split("/").map(encodeURIComponent).join("/")}`;
 export const below = (path, name) => (path === "/" ? `/${name}` : `${path}/${name}`);
 export const parentOf = (path) => path.slice(0, path.lastIndexOf("/")) || "/";
 export const letters = (perms) => PERMISSIONS.filter(([, bit]) => perms & bit).map(([letter]) => letter).join("");
 
+/** Returns a name for a narrow list. It is cut in the middle, because the end has the sequence number. */
+export function nameLabel(name) {
+  const cut = name.length - NAME_END_LENGTH;
+  return cut > 0 ? [h("span.start", {}, name.slice(0, cut)), h("span", {}, name.slice(cut))] : h("span", {}, name);
+}
+
 /** Who may do what, a sentence for each entry. */
-function permissions(acl) {
+export function permissions(acl) {
   return acl.map(({ scheme, id, perms }) => {
     const may = PERMISSIONS.filter(([, bit]) => perms & bit).map(([, , word]) => word);
     const who = scheme === "world" ? "Anyone" : scheme === "digest" ? `User ${id.split(":")[0]}` : `${scheme} ${id}`;
@@ -33,7 +41,7 @@ function size(node) {
     try {
       text.replaceChildren(`Descendant data size: ${bytes((await ask(question("size", { path: node.path }))).bytes_below)}`);
     } catch (error) {
-      text.replaceChildren(error.message);
+      text.replaceChildren(explain(error));
     }
   };
   if (node.nodes_below <= QUICK) add();

@@ -5,6 +5,7 @@ import { backup } from "./backup.js";
 import { chart } from "./charts.js";
 import { history } from "./history.js";
 import { lag, learnerOf, statePill } from "./members.js";
+import { rememberConsoles } from "./outage.js";
 
 const share = (part, whole) => (whole ? part / whole : 0);
 const MIB = 1 << 20;
@@ -27,8 +28,8 @@ function server(seen, servers) {
   const memory = share(status.memory.used_bytes, status.memory.total_bytes);
   const facts = [
     ["Clients", count(status.connections)],
-    ["Requests", `${measured(status.recent.reads_per_s + status.recent.writes_per_s)}/s`],
-    ["Fsync p99", time(status.recent.sync_p99_us)],
+    ["Requests, last minute", `${measured(status.recent.reads_per_s + status.recent.writes_per_s)}/s`],
+    ["Fsync p99, last minute", time(status.recent.sync_p99_us)],
     follower ? ["Replication lag", lag(follower)] : null,
     follower?.fed_by ? ["Replicates from", `server ${follower.fed_by % 65535}`] : null,
     status.leads_for_ms ? ["Leader for", span(status.leads_for_ms)] : null,
@@ -59,14 +60,14 @@ function headline({ verdict, findings, servers }) {
 }
 
 export function overview() {
-  const top = h("div", {}, h("p.quiet", {}, "Loading …"));
+  const top = h("div.headline", {}, h("p.quiet", {}, "Loading …"));
   const findings = h("ul.findings", { hidden: true });
   const cards = h("div.cards");
   const charts = [
-    chart("Requests per second", measured, [["Reads", "one", (p) => p.reads_per_s], ["Writes", "two", (p) => p.writes_per_s]]),
-    chart("Write latency", time, [["p50", "one", (p) => p.write_p50_us], ["p99", "two", (p) => p.write_p99_us]]),
-    chart("Fsync latency", time, [["p99", "three", (p) => p.sync_p99_us]]),
-    chart("Clients", count, [["Sessions", "one", (p) => p.sessions], ["Connections", "three", (p) => p.connections]]),
+    chart("Requests per second, all servers", measured, [["Reads", "one", (p) => p.reads_per_s], ["Writes", "two", (p) => p.writes_per_s]]),
+    chart("Write latency, slowest server", time, [["p50", "one", (p) => p.write_p50_us], ["p99", "two", (p) => p.write_p99_us]]),
+    chart("Fsync latency, slowest server", time, [["p99", "three", (p) => p.sync_p99_us]]),
+    chart("Clients, all servers", count, [["Sessions", "one", (p) => p.sessions], ["Connections", "three", (p) => p.connections]]),
   ];
   const points = history();
   const partial = h("p.quiet", { hidden: true });
@@ -76,13 +77,15 @@ export function overview() {
     async refresh() {
       const [ensemble, line] = await Promise.all([ask("ensemble"), points()]);
       saved.refresh();
+      rememberConsoles(ensemble);
       renew(top, headline(ensemble));
       findings.hidden = !ensemble.findings.length;
       renew(findings, ensemble.findings.map(({ severity, what, advice }) => h(`li.${severity}`, {}, what === ensemble.verdict ? null : h("b", {}, what), h("span", {}, words(advice)))));
       renew(cards, ensemble.servers.map((seen) => server(seen, ensemble.servers)));
       charts.forEach((one) => one.draw(line.points));
-      partial.hidden = !line.silent.length;
-      partial.textContent = `The charts are incomplete. ${missing(line)}`;
+      partial.hidden = !line.silent.length && !line.points.some((point) => point.isPartial);
+      const shading = "Shading marks the times for which a server has no figures, because it was down or has restarted since.";
+      partial.textContent = `The charts are incomplete. ${shading} ${missing(line)}`;
     },
   };
 }

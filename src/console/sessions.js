@@ -1,10 +1,12 @@
 // Who is connected, to whichever server: one line for each session, the busiest first, and what a filter leaves. A line opens to show
 // the nodes that go with the session.
 
-import { ask, count, h, missing, renew, span } from "./app.js";
+import { ask, count, h, missing, question, refresh as refreshPage, renew, span } from "./app.js";
 import { disconnectedSection, endButton, ephemeralList } from "./disconnected.js";
 
 const SHOWN = 300;
+/** Keys that are typed within this time share one request. */
+const FILTER_DELAY_MS = 250;
 const COLUMNS = [
   ["Session", (s) => s.id, false],
   ["Address", (s) => s.address, false],
@@ -24,10 +26,13 @@ function nodes(session) {
 
 export function sessions() {
   let answer = null;
+  /** The filter that `answer` is for. The server lists only a few nodes of each session, those that match first. */
+  let answeredFilter = "";
+  let filterTimer = 0;
   let order = COLUMNS.findIndex(([name]) => name === "Requests");
   const open = new Set();
   const title = h("h1", {}, "Sessions");
-  const filter = h("input.field", { type: "search", placeholder: "Address, session or ephemeral node", "aria-label": "Filter", input: draw });
+  const filter = h("input.field", { type: "search", placeholder: "Address, session or ephemeral node", "aria-label": "Filter", input: onFilter });
   const heads = COLUMNS.map(([name, , isNumber], index) => h(`th${isNumber ? ".number" : ""}`, { scope: "col" },
     h("button", { type: "button", click: () => { order = index; draw(); } }, name)));
   const rows = h("tbody");
@@ -45,6 +50,12 @@ export function sessions() {
       ? h(`td${isNumber ? ".number" : ".mono"}`, { "data-name": name }, show ? show(read(session)) : read(session))
       : h("td.mono", {}, h("button.toggle", { type: "button", id: session.id, "aria-expanded": String(isOpen), click: toggle }, session.id)));
     return [h("tr", { id: `row-${session.id}` }, COLUMNS.map(cell)), isOpen ? nodes(session) : null];
+  }
+
+  function onFilter() {
+    draw();
+    clearTimeout(filterTimer);
+    filterTimer = setTimeout(refreshPage, FILTER_DELAY_MS);
   }
 
   function draw() {
@@ -65,8 +76,10 @@ export function sessions() {
     renew(rows, found.slice(0, SHOWN).map(row));
     card.hidden = !found.length;
     const left = found.length - Math.min(found.length, SHOWN);
-    const more = found.length ? (left ? `and ${count(left)} more: filter to see them.` : "") : answer.total ? "No connected session matches." : `No client is connected${answer.silent.length ? " to the servers that responded" : ""}.`;
-    rest.textContent = `${more} ${missing(answer)}`;
+    const noMatch = filter.value.trim() === answeredFilter ? "No connected session matches." : "Searching …";
+    const unlisted = wanted && answer.total > answer.sessions.length ? `The filter covers only the ${count(answer.sessions.length)} busiest sessions.` : "";
+    const more = found.length ? (left ? `and ${count(left)} more: filter to see them.` : "") : answer.total ? noMatch : `No client is connected${answer.silent.length ? " to the servers that responded" : ""}.`;
+    rest.textContent = `${more} ${unlisted} ${missing(answer)}`;
   }
 
   return {
@@ -78,7 +91,11 @@ export function sessions() {
       open.add(path.slice(1));
     },
     async refresh() {
-      answer = await ask("sessions");
+      const ephemeral = filter.value.trim();
+      const fetched = await ask(question("sessions", { ephemeral }));
+      // The response for the current filter must not be replaced by a late one.
+      if (answer && ephemeral !== filter.value.trim()) return;
+      [answer, answeredFilter] = [fetched, ephemeral];
       draw();
     },
   };

@@ -3,6 +3,7 @@ chromium and chromium-driver and the package selenium; without them it fails. CO
 screenshots.
 """
 
+import contextlib
 import os
 import shutil
 from pathlib import Path
@@ -27,18 +28,27 @@ pytestmark = [
 SIZES = {"desk": (1360, 900), "tablet": (820, 1100), "phone": (390, 844)}
 
 
+@contextlib.contextmanager
+def chromium(folder, preferences=None):
+    """A browser that downloads to `folder`, and has its home in `folder/home`. An uncaught error of a page fails the test."""
+    options = webdriver.ChromeOptions()
+    offline = ("--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync")
+    for argument in ("--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", *offline):
+        options.add_argument(argument)
+    options.add_experimental_option("prefs", {"download.default_directory": str(folder), **(preferences or {})})
+    options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
+    (folder / "home").mkdir(exist_ok=True)
+    service = webdriver.ChromeService(shutil.which("chromedriver"), env={**os.environ, "HOME": str(folder / "home")})
+    with webdriver.Chrome(options=options, service=service) as driver:
+        yield driver
+        errors = [entry["message"] for entry in driver.get_log("browser") if "Uncaught" in entry["message"]]
+    assert not errors, errors
+
+
 @pytest.fixture
 def browser(tmp_path):
-    options = webdriver.ChromeOptions()
-    for argument in ("--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage"):
-        options.add_argument(argument)
-    options.add_experimental_option("prefs", {"download.default_directory": str(tmp_path)})
-    options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
-    driver = webdriver.Chrome(options=options, service=webdriver.ChromeService(shutil.which("chromedriver")))
-    yield driver
-    errors = [entry["message"] for entry in driver.get_log("browser") if "Uncaught" in entry["message"]]
-    driver.quit()
-    assert not errors, errors
+    with chromium(tmp_path) as driver:
+        yield driver
 
 
 def resize(driver, size):
@@ -162,6 +172,8 @@ def test_a_backup_goes_and_comes_back(browser, make_server, tmp_path):
     fill(browser, "Type replace to confirm", "replace")
     press(browser, "Replace everything", "dialog")
     wait.until(lambda driver: not driver.find_elements(By.CSS_SELECTOR, "dialog"))
+    see(browser, f"Restored {file.name} at ", ".backup")
+    shoot(browser, "restored")
     assert client.retry(client.get, "/app")[0] == b"kept"
     client.stop()
 
@@ -203,7 +215,8 @@ def test_a_node_from_its_creation_to_its_end(browser, make_server):
     area.send_keys("}")
     client.set("/app/settings", b'{"size": 7}')
     press(browser, "Save", "dialog")
-    see(browser, "Version mismatch: /app/settings has been modified.", "dialog")
+    see(browser, "The data of /app/settings has changed.", "dialog")
+    see(browser, '{"size": 7}', "dialog .other")
     assert client.get("/app/settings")[0] == b'{"size": 7}'
     shoot(browser, "conflict")
     press(browser, "Overwrite anyway", "dialog")
@@ -217,11 +230,13 @@ def test_a_node_from_its_creation_to_its_end(browser, make_server):
 
     jump = browser.find_element(By.CSS_SELECTOR, "input[type=search]")
     jump.send_keys("JOB-1", Keys.ENTER)
+    see(browser, "3 nodes with “JOB-1” in the name in the whole tree")
+    press(browser, "Only below /app/settings")
     see(browser, "No node name below /app/settings contains “JOB-1”")
     browser.find_element(By.LINK_TEXT, "app").click()
     see(browser, "job-11")
-    jump.clear()
-    jump.send_keys("JOB-1", Keys.ENTER)
+    press(browser, "Whole tree")
+    press(browser, "Only below /app")
     see(browser, "3 nodes with “JOB-1” in the name below /app")
     shoot(browser, "search")
 

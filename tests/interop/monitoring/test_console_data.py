@@ -133,6 +133,10 @@ def test_sessions_are_ended_whether_connected_or_not(browser, console):
     see(browser, "Its 1 ephemeral node will be deleted", "dialog")
     submit(browser, "End session")
     assert client.exists("/lock") is None
+    open_node(browser, server, "/lock")
+    press(browser, "Show history")
+    see(browser, "Deleted because its session was closed by its client or by an operator")
+    visit(browser, server, f"sessions/{session_id(client)}")
     press(browser, "End session …", "tr.more")
     submit(browser, "End session")
     assert client.is_closed()
@@ -186,16 +190,20 @@ def test_a_node_shows_its_changes_live(browser, console):
     client.set_data("/live", b"second")
     client.delete("/live")
     client.create("/live", b"\xff\x00")
-    client.create("/live/child", b"not shown")
+    client.create("/live/child", b"below")
     see(browser, "ff 00", ".feed")
     see(browser, "1 child")
+    see(browser, "Created /live/child", ".feed")
+    labels = lambda: [label.get_attribute("textContent") for label in browser.find_elements(By.CSS_SELECTOR, ".feed li b")]  # noqa: E731
+    assert labels() == ["Created", "Created", "Deleted", "Data set", "Created"]
+    browser.execute_script("scrollTo(0, 9999)")
+    shoot(browser, "node-live-subtree")
     server.kill()
     see(browser, "reconnecting", ".feed .pill")
     wire.open_session(server.start().port).set_data("/live", b"after the restart")
-    # The restart has replaced the token, so the console signs out and resumes anonymously.
+    # The restart has replaced the token, so the console signs out, forgets what it has shown, and resumes anonymously.
     see(browser, "after the restart", ".feed")
-    labels = [label.get_attribute("textContent") for label in browser.find_elements(By.CSS_SELECTOR, ".feed li b")]
-    assert labels == ["Data set", "Created", "Deleted", "Data set", "Created"]
+    assert labels() == ["Data set"]
     browser.execute_script("scrollTo(0, 9999)")
     shoot(browser, "node-live")
     click(browser, "Sessions")
@@ -242,6 +250,7 @@ def test_members_warnings_outages_and_unknown_states(browser):
         second.terminate()
         see(browser, "not responding", ".server:last-child .pill.outage")
         outage = colour(browser, ".verdict.broken i"), colour(browser, ".server:last-child .pill")
+        assert "tolerates" not in browser.find_element(By.CSS_SELECTOR, ".findings").text
         assert warning[0] != outage[0] and warning[1] != outage[1]
         shoot(browser, "overview-outage")
         script = """const [done] = arguments;
