@@ -22,6 +22,8 @@ pub const EPOCH_JUMP: u32 = 4096;
 const CHUNK_BYTES: usize = 1 << 20;
 /// 2026-01-01, in minutes since 1970.
 const FIRST_MINUTE: i64 = 29_453_760;
+/// From 2028-01-01, this many minutes after [`FIRST_MINUTE`], the clock counts tens of minutes.
+const SINGLE_MINUTES: i64 = 730 * 24 * 60;
 /// A clock or an operator cannot raise the epoch beyond this, which leaves half of the positive
 /// zxids for elections.
 pub const REQUESTED_EPOCH_MAX: u32 = 1 << 30;
@@ -29,11 +31,13 @@ pub const REQUESTED_EPOCH_MAX: u32 = 1 << 30;
 /// Returns the epoch at which a new history starts. `known` is the highest epoch that an earlier
 /// history is known to have reached.
 ///
-/// The clock orders the histories that have left no trace. It counts minutes, because a session id
-/// holds only 24 bits of the epoch.
+/// The clock orders the histories that have left no trace. It counts slowly enough to keep zxids
+/// below 2^53 until 2047, because JavaScript and many JSON readers round larger numbers.
 pub fn birth_epoch(known: u32, wall_ms: i64) -> u32 {
-    let minutes = (wall_ms / 60_000 - FIRST_MINUTE).clamp(0, REQUESTED_EPOCH_MAX.into());
-    known.max(minutes as u32).saturating_add(EPOCH_JUMP)
+    let minutes = wall_ms / 60_000 - FIRST_MINUTE;
+    let ticks = minutes.min(SINGLE_MINUTES) + (minutes - SINGLE_MINUTES).max(0) / 10;
+    let clock = ticks.clamp(0, REQUESTED_EPOCH_MAX.into());
+    known.max(clock as u32).saturating_add(EPOCH_JUMP)
 }
 
 /// Identity and starting position of a new data directory. Servers with the same cluster id and
@@ -171,12 +175,24 @@ mod tests {
 
     #[test]
     fn the_clock_counts_once_however_many_histories_follow_each_other() {
-        let minutes = 30 * 366 * 24 * 60;
-        let wall_ms = (FIRST_MINUTE + i64::from(minutes)) * 60_000;
+        let wall_ms = (FIRST_MINUTE + 500_000) * 60_000;
         let first = birth_epoch(7, wall_ms);
-        assert_eq!(first, minutes + EPOCH_JUMP);
+        assert_eq!(first, 500_000 + EPOCH_JUMP);
         assert_eq!(birth_epoch(first, wall_ms), first + EPOCH_JUMP);
-        assert!(first < 0xff_0000, "session ids stay unique");
+    }
+
+    #[test]
+    fn from_2028_the_clock_counts_tens_of_minutes() {
+        let start_of_2028_ms = 1_830_297_600_000;
+        let after = |minutes: i64| birth_epoch(0, start_of_2028_ms + minutes * 60_000);
+        let first = 1_051_200 + EPOCH_JUMP;
+        assert_eq!(
+            [-1, 0, 9, 10].map(after),
+            [first - 1, first, first, first + 1]
+        );
+
+        let july_2047_ms = 2_445_552_000_000;
+        assert!(Zxid::new(birth_epoch(0, july_2047_ms), u32::MAX).0 < 1 << 53);
     }
 
     #[test]
