@@ -79,6 +79,10 @@ rm -f server-java.p12 server.jks trust.jks trust-java.p12
 import="$keytool -importkeystore -srckeystore server.p12 -srcstorepass:env password"
 $import -destkeystore server-java.p12 -deststoretype pkcs12 -deststorepass:env password 2>/dev/null
 $import -destkeystore server.jks -deststoretype jks -deststorepass:env password 2>/dev/null
+# Bouncy Castle writes indefinite lengths. Its provider is in Debian's libbcprov-java.
+rm -f server-bouncy-castle.p12
+$import -destkeystore server-bouncy-castle.p12 -deststoretype pkcs12 -deststorepass:env password -destprovidername BC \
+    -providerclass org.bouncycastle.jce.provider.BouncyCastleProvider -providerpath /usr/share/java/bcprov.jar 2>/dev/null
 $keytool -importcert -alias ca -file ca.pem -keystore trust.jks -storetype jks 2>/dev/null
 $keytool -importcert -alias ca -file ca.pem -keystore trust-java.p12 -storetype pkcs12 2>/dev/null
 openssl pkcs12 -export -nokeys -in ca.pem -passout env:password -out trust.p12

@@ -8,12 +8,11 @@ use base64::engine::general_purpose::STANDARD;
 use der::asn1::OctetString;
 use der::oid::ObjectIdentifier;
 use der::oid::db::{rfc2985, rfc5911};
-use der::{AnyRef, Decode};
-use pkcs12::cms::content_info::ContentInfo;
+use der::{Any, AnyRef, Decode, EncodingRules, Sequence, SliceReader};
 use pkcs12::cms::encrypted_data::EncryptedData;
 use pkcs12::pbe_params::EncryptedPrivateKeyInfo;
 use pkcs12::safe_bag::SafeContents;
-use pkcs12::{AuthenticatedSafe, CertBag, Pfx, SafeBag};
+use pkcs12::{CertBag, MacData, SafeBag};
 use rustls::pki_types::{
     CertificateDer, PrivateKeyDer, PrivatePkcs1KeyDer, PrivatePkcs8KeyDer, PrivateSec1KeyDer,
 };
@@ -196,18 +195,39 @@ fn open_jks_key(
 /// The attribute with which keytool marks trusted certificates.
 const JAVA_TRUSTED: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.16.840.1.113894.746875.1.1");
 
+#[derive(Sequence)]
+struct Pfx {
+    version: u8,
+    auth_safe: ContentInfo,
+    mac_data: Option<MacData>,
+}
+
+/// Unlike the type in `cms`, this keeps the header of the content, which says whether a string is
+/// split into parts.
+#[derive(Sequence)]
+struct ContentInfo {
+    content_type: ObjectIdentifier,
+    /// The explicit tag around the content.
+    tagged: Any,
+}
+
+/// The format allows BER, whose indefinite lengths Bouncy Castle writes.
 fn read_pkcs12(bytes: &[u8], password: &str) -> Result<KeyStore, KeyStoreError> {
-    let (file, _) = Pfx::from_der_partial(bytes)?;
+    // Like Java, ignore any bytes after the store.
+    let file = Pfx::decode(&mut SliceReader::new_with_encoding_rules(
+        bytes,
+        EncodingRules::Ber,
+    )?)?;
     let content = plaintext(&file.auth_safe, password)?.ok_or(KeyStoreError::Damaged)?;
     if let Some(mac) = &file.mac_data {
         password::verify_mac(mac, &content, password)?;
     }
     let mut store = KeyStore::default();
-    for safe in AuthenticatedSafe::from_der(&content)? {
+    for safe in Vec::<ContentInfo>::from_ber(&content)? {
         let Some(bags) = plaintext(&safe, password)? else {
             continue;
         };
-        for bag in SafeContents::from_der(&bags)? {
+        for bag in SafeContents::from_ber(&bags)? {
             read_bag(&bag, password, &mut store)?;
         }
     }
@@ -223,10 +243,12 @@ fn read_pkcs12(bytes: &[u8], password: &str) -> Result<KeyStore, KeyStoreError> 
 fn plaintext(info: &ContentInfo, password: &str) -> Result<Option<Vec<u8>>, KeyStoreError> {
     match info.content_type {
         rfc5911::ID_DATA => Ok(Some(
-            info.content.decode_as::<OctetString>()?.as_bytes().to_vec(),
+            OctetString::from_ber(info.tagged.value())?
+                .as_bytes()
+                .to_vec(),
         )),
         rfc5911::ID_ENCRYPTED_DATA => {
-            let info = info.content.decode_as::<EncryptedData>()?.enc_content_info;
+            let info = EncryptedData::from_ber(info.tagged.value())?.enc_content_info;
             info.encrypted_content
                 .map(|data| password::decrypt(&info.content_enc_alg, data.as_bytes(), password))
                 .transpose()
@@ -236,7 +258,7 @@ fn plaintext(info: &ContentInfo, password: &str) -> Result<Option<Vec<u8>>, KeyS
 }
 
 fn read_bag(bag: &SafeBag, password: &str, store: &mut KeyStore) -> Result<(), KeyStoreError> {
-    let value = AnyRef::from_der(&bag.bag_value)?.value();
+    let value = AnyRef::from_ber(&bag.bag_value)?.value();
     match bag.bag_id {
         pkcs12::PKCS_12_KEY_BAG_OID => store
             .keys
@@ -246,7 +268,7 @@ fn read_bag(bag: &SafeBag, password: &str, store: &mut KeyStore) -> Result<(), K
             .push(PrivatePkcs8KeyDer::from(password::decrypt_key(value, password)?).into()),
         pkcs12::PKCS_12_CERT_BAG_OID => {
             let certificate =
-                CertificateDer::from(CertBag::from_der(value)?.cert_value.as_bytes().to_vec());
+                CertificateDer::from(CertBag::from_ber(value)?.cert_value.as_bytes().to_vec());
             // The local key id pairs a certificate with its key.
             let mut attributes = bag.bag_attributes.iter().flat_map(|set| set.iter());
             if attributes.any(|attribute| {

@@ -372,6 +372,10 @@ fn every_store_format_yields_the_same_certificate() {
         ("server.p12", file!("server.p12")),
         ("server-old.p12", file!("server-old.p12")),
         ("server-java.p12", file!("server-java.p12")),
+        (
+            "server-bouncy-castle.p12",
+            file!("server-bouncy-castle.p12"),
+        ),
         ("server.jks", file!("server.jks")),
     ];
     for (name, bytes) in stores {

@@ -12,6 +12,10 @@ use std::net::IpAddr;
 /// than a search.
 const SCANNED_IDENTITIES_MAX: usize = 4;
 
+/// The scheme of another hash of a client's `digest` credentials (see `passwords`). It matches
+/// `digest` entries, but is not listed among the identities, and is not valid in an ACL.
+pub(super) const DIGEST_ALIAS: &str = "digest-alias";
+
 /// All identities of one connection.
 #[derive(Default, Debug)]
 pub struct Identities {
@@ -19,19 +23,25 @@ pub struct Identities {
     list: Vec<AuthId>,
     /// Indexes into `list`, sorted by scheme and id.
     sorted: Vec<u32>,
+    /// Those of the scheme [`DIGEST_ALIAS`], sorted by id.
+    aliases: Vec<AuthId>,
     address: Option<IpAddr>,
     is_super: bool,
     encoded: Vec<u8>,
 }
 
 impl Identities {
-    pub fn new(list: Vec<AuthId>) -> Identities {
+    pub fn new(mut list: Vec<AuthId>) -> Identities {
         let mut encoded = Vec::new();
         jute::write_i32(&mut encoded, list.len() as i32);
         for id in &list {
             jute::write_string(&mut encoded, &id.scheme);
             jute::write_string(&mut encoded, &id.id);
         }
+        let mut aliases: Vec<AuthId> = list
+            .extract_if(.., |id| id.scheme == DIGEST_ALIAS)
+            .collect();
+        aliases.sort_unstable_by(|one, other| one.id.cmp(&other.id));
         let mut sorted: Vec<u32> = (0..list.len() as u32).collect();
         sorted.sort_unstable_by_key(|at| key(&list[*at as usize]));
         let address = list
@@ -42,6 +52,7 @@ impl Identities {
         Identities {
             list,
             sorted,
+            aliases,
             address,
             is_super,
             encoded,
@@ -50,7 +61,10 @@ impl Identities {
 
     /// Estimates their memory. The text is stored twice.
     pub(crate) fn memory_bytes(&self) -> usize {
-        2 * self.encoded.len() + size_of_val(&*self.list) + size_of_val(&*self.sorted)
+        2 * self.encoded.len()
+            + size_of_val(&*self.list)
+            + size_of_val(&*self.sorted)
+            + size_of_val(&*self.aliases)
     }
 
     /// Decodes the output of [`Identities::encoded`].
@@ -71,7 +85,7 @@ impl Identities {
 
     /// Returns these identities plus those in `added` that are new.
     pub fn with(&self, added: Vec<AuthId>) -> Identities {
-        let mut list = self.list.clone();
+        let mut list = [&self.list[..], &self.aliases].concat();
         for id in added {
             if !list.contains(&id) {
                 list.push(id);
@@ -123,7 +137,17 @@ impl Identities {
             .is_some_and(|at| self.list[*at as usize].scheme == scheme)
     }
 
+    /// Returns whether an ACL entry with this scheme and id names the client.
     pub fn contain(&self, scheme: &str, id: &str) -> bool {
+        let is_alias = || {
+            self.aliases
+                .binary_search_by_key(&id, |alias| &alias.id)
+                .is_ok()
+        };
+        self.is_listed(scheme, id) || (scheme == "digest" && is_alias())
+    }
+
+    fn is_listed(&self, scheme: &str, id: &str) -> bool {
         if self.list.len() <= SCANNED_IDENTITIES_MAX {
             return self
                 .list

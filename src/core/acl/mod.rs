@@ -2,6 +2,7 @@
 //! built-in schemes world, auth, digest, ip and super.
 
 pub mod identities;
+mod passwords;
 pub(crate) mod root_acl;
 pub mod schemes;
 
@@ -12,11 +13,12 @@ use falconer_auth::digest::{self, DigestAlgorithm};
 use falconer_wire::limits::{ACL_BYTES_MAX, ACL_ENTRIES_MAX};
 use falconer_wire::record::{Acl, AuthId};
 use falconer_wire::txn::AclRef;
-use identities::Identities;
+use identities::{DIGEST_ALIAS, Identities};
+use passwords::decoded_spellings;
 use schemes::AuthSchemes;
 use smallvec::SmallVec;
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 /// Permission bits, as on the wire.
 pub mod perm {
@@ -161,10 +163,23 @@ fn parse_cidr(text: &str) -> Option<(IpAddr, u32)> {
         Some((address, bits)) => (address, Some(bits)),
         None => (text, None),
     };
-    let address: IpAddr = address.parse().ok()?;
+    let address = match parse_ipv4(address) {
+        Some(address) => IpAddr::V4(address),
+        None => IpAddr::V6(address.parse().ok()?),
+    };
     let width = if address.is_ipv4() { 32 } else { 128 };
     let bits = bits.map_or(Some(width), |bits| bits.parse().ok())?;
     (bits <= width).then_some((address, bits))
+}
+
+/// Like ZooKeeper, reads each part as a decimal integer, so `127.000.000.001` is valid.
+fn parse_ipv4(text: &str) -> Option<Ipv4Addr> {
+    let mut parts = text.split('.');
+    let mut octets = [0; 4];
+    for octet in &mut octets {
+        *octet = u8::try_from(parts.next()?.parse::<i32>().ok()?).ok()?;
+    }
+    parts.next().is_none().then_some(octets.into())
 }
 
 /// Returns the id for `addauth digest`: the text before the first colon, a colon, and
@@ -182,9 +197,15 @@ pub fn digest_id(algorithm: DigestAlgorithm, credentials: &[u8]) -> String {
 /// correct.
 pub fn claims_super(config: &AuthConfig, credentials: &[u8]) -> bool {
     let user = |text: &[u8]| text.split(|byte| *byte == b':').next().map(<[u8]>::to_vec);
-    config
-        .super_digests()
-        .any(|digest| user(digest.as_bytes()) == user(credentials))
+    let names_super = |spelling: &[u8]| {
+        config
+            .super_digests()
+            .any(|digest| user(digest.as_bytes()) == user(spelling))
+    };
+    names_super(credentials)
+        || decoded_spellings(credentials)
+            .iter()
+            .any(|spelling| names_super(spelling.as_bytes()))
 }
 
 /// Returns the identities that an auth packet adds, or `None` if it fails (AUTHFAILED, and the
@@ -202,15 +223,19 @@ pub fn authenticate(
     match scheme {
         "ip" => Some(vec![id("ip", address.to_string())]),
         "digest" if config.digest_enabled => {
-            let digest = digest_id(config.digest_algorithm, credentials);
-            let mut ids = Vec::with_capacity(2);
-            if config
-                .super_digests()
-                .any(|known| same_secret(known.as_bytes(), digest.as_bytes()))
-            {
-                ids.push(id("super", String::new()));
+            let digest_of = |spelling: &[u8]| digest_id(config.digest_algorithm, spelling);
+            let mut ids = vec![id("digest", digest_of(credentials))];
+            for spelling in decoded_spellings(credentials) {
+                ids.push(id(DIGEST_ALIAS, digest_of(spelling.as_bytes())));
             }
-            ids.push(id("digest", digest));
+            let is_super = |own: &AuthId| {
+                config
+                    .super_digests()
+                    .any(|known| same_secret(known.as_bytes(), own.id.as_bytes()))
+            };
+            if ids.iter().any(is_super) {
+                ids.insert(0, id("super", String::new()));
+            }
             Some(ids)
         }
         _ => None,
@@ -372,6 +397,10 @@ mod tests {
             ("fe80::1", "fe80::/10", true),
             ("::1", "fe80::/10", false),
             ("::1", "127.0.0.1", false),
+            ("127.0.0.10", "127.000.000.010", true),
+            ("127.0.0.8", "127.000.000.010", false),
+            ("127.0.0.1", "127.0.0.257", false),
+            ("127.0.0.1", "127.0.0.1.", false),
         ] {
             assert_eq!(
                 permits(&CONFIG, &[acl(1, "ip", wanted)], 1, &ids([("ip", address)])),
@@ -410,6 +439,29 @@ mod tests {
         assert!(logins.into_iter().all(is_super));
         assert!(!is_super(b"super:old") && !is_super(b"jo:old"));
         assert!(claims_super(&config, b"root:wrong") && !claims_super(&config, b"jo:old"));
+    }
+
+    #[test]
+    fn a_decoded_password_is_matched_but_never_stored() {
+        let [raw, decoded] = [&b"j\xf6:\xff"[..], "j\u{fffd}:\u{fffd}".as_bytes()];
+        let added = authenticate(&CONFIG, "digest", raw, [127, 0, 0, 1].into());
+        let local = Identities::default().with(added.unwrap()).with(Vec::new());
+        let forwarded = Identities::decode(local.encoded()).unwrap();
+        let [raw_id, decoded_id] = [raw, decoded].map(|login| digest_id(digest::DEFAULT, login));
+        for ids in [local, forwarded] {
+            for id in [&raw_id, &decoded_id] {
+                assert!(permits(&CONFIG, &[acl(1, "digest", id)], 1, &ids), "{id}");
+            }
+            assert_eq!(
+                fix_acl(&CONFIG, [entry("auth", "")].into_iter(), &ids),
+                Ok(vec![entry("digest", &raw_id)])
+            );
+        }
+        let config = AuthConfig {
+            super_digest: Some(decoded_id),
+            ..CONFIG
+        };
+        assert!(claims_super(&config, b"j\xf6:wrong"));
     }
 
     #[test]

@@ -80,6 +80,11 @@ impl Authenticator {
             cx.check_ensemble_name(conn, xid, credentials.unwrap_or_default());
             return Ok(());
         }
+        // The TLS handshake has already added this identity.
+        if scheme == "x509" && conn.ids.have("x509") {
+            response::reply(&mut conn.output, xid, Zxid::ZERO, Code::OK);
+            return Ok(());
+        }
         cx.check_memory_for_identities(conn, credentials.unwrap_or_default().len())?;
 
         let claims_super = scheme == "digest"
