@@ -1,9 +1,13 @@
-//! A server address from the command line. The host name is resolved once, during parsing.
+//! A server address from the command line. The host name is resolved once, during parsing. If it
+//! has several addresses, the run uses the first that accepts a connection.
 
 use falconer_client::address::split_chroot;
 use std::fmt;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::str::FromStr;
+use std::time::Duration;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A resolved address and its host name. Displays as the address.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,12 +43,17 @@ impl FromStr for Server {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Server, String> {
-        let mut addresses = text
+        let addresses: Vec<SocketAddr> = text
             .to_socket_addrs()
-            .map_err(|error| format!("{error} (expected HOST:PORT)"))?;
-        let address = addresses
-            .next()
-            .ok_or("the host name resolves to no address")?;
+            .map_err(|error| format!("{error} (expected HOST:PORT)"))?
+            .collect();
+        let accepts =
+            |address: &&SocketAddr| TcpStream::connect_timeout(address, PROBE_TIMEOUT).is_ok();
+        let address = match &addresses[..] {
+            [] => return Err("the host name resolves to no address".into()),
+            [only] => *only,
+            [first, ..] => *addresses.iter().find(accepts).unwrap_or(first),
+        };
         let host = text.rsplit_once(':').map_or(text, |(host, _)| host);
         Ok(Server {
             address,

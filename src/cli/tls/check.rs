@@ -13,7 +13,7 @@ use falconer_runtime::logging::stderr_line;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConnection, StreamOwned};
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -204,12 +204,7 @@ impl TlsCheck {
     }
 
     fn connect(&self) -> io::Result<TcpStream> {
-        let address = self
-            .server
-            .to_socket_addrs()?
-            .next()
-            .ok_or(ErrorKind::NotFound)?;
-        let stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
+        let stream = falconer_runtime::survey::connect(&self.server, TIMEOUT)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.set_write_timeout(Some(TIMEOUT))?;
         Ok(stream)

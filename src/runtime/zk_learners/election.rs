@@ -96,17 +96,16 @@ impl ElectionResponder {
         theirs: TcpStream,
     ) -> io::Result<TcpStream> {
         drop(theirs);
-        let found = greeting
-            .address
-            .to_socket_addrs()?
-            .find(|address| self.listeners.admit(address.ip()));
-        let address = found.ok_or_else(|| {
-            io::Error::other(format!(
-                "{} is not listed in learners.allowed",
-                greeting.address
-            ))
-        })?;
-        let mut stream = TcpStream::connect_timeout(&address, HANDSHAKE_TIMEOUT)?;
+        let mut connected = Err(io::Error::other(format!(
+            "{} is not listed in learners.allowed",
+            greeting.address
+        )));
+        let addresses = greeting.address.to_socket_addrs()?;
+        for address in addresses.filter(|address| self.listeners.admit(address.ip())) {
+            connected =
+                connected.or_else(|_| TcpStream::connect_timeout(&address, HANDSHAKE_TIMEOUT));
+        }
+        let mut stream = connected?;
         let port = self.listeners.election.address().port();
         let own = format!("{}:{port}", stream.local_addr()?.ip());
         stream.write_all(
