@@ -6,12 +6,14 @@
 
 use super::records::TreeSummary;
 use super::{FILE_VERSION, snapshot};
+use falconer_core::tree::owner::NodeOwner;
 use falconer_core::tree::{AclId, NodeRef, TreeView, path};
 use falconer_core::zk_password::password;
 use falconer_wire::jute;
 use falconer_wire::zxid::Zxid;
 use simd_adler32::Adler32;
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::io::{Result, Write};
 
 /// Buffered bytes above which the output is flushed.
@@ -20,6 +22,41 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Returns the file name of the snapshot at `zxid`.
 pub fn snapshot_name(zxid: Zxid) -> String {
     format!("snapshot.{zxid:x}")
+}
+
+/// What a tree needs beyond ZooKeeper's default settings.
+#[derive(Default)]
+pub struct ZkRequirements {
+    /// The path of a TTL node, if there is any. They need `extendedTypesEnabled`.
+    pub ttl_node: Option<String>,
+    /// The node with the most path and data. `jute.maxbuffer` must cover it.
+    pub largest_node: String,
+    pub largest_bytes: usize,
+}
+
+impl ZkRequirements {
+    pub fn of(view: &TreeView) -> ZkRequirements {
+        let mut found = ZkRequirements::default();
+        let Ok(()) = walk::<Infallible>(view, |path, node| {
+            if matches!(NodeOwner::of(node.owner()), NodeOwner::Ttl(_)) {
+                found.ttl_node.get_or_insert_with(|| path.into());
+            }
+            let bytes = path.len() + node.data_bytes();
+            if bytes > found.largest_bytes {
+                found.largest_node = path.into();
+                found.largest_bytes = bytes;
+            }
+            Ok(())
+        });
+        found
+    }
+}
+
+/// What to write as the data of `/zookeeper/config`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Membership {
+    Kept,
+    Cleared,
 }
 
 struct ChecksummedWriter<W> {
@@ -38,6 +75,9 @@ impl<W: Write> ChecksummedWriter<W> {
 }
 
 /// Writes a snapshot file and returns a summary of its contents.
+///
+/// The membership is cleared. Without `reconfigEnabled`, a ZooKeeper leader publishes the one in
+/// its snapshot, and Curator would follow it to the stopped Falconer servers.
 pub fn write_snapshot(view: &TreeView, into: impl Write) -> Result<TreeSummary> {
     let mut file = ChecksummedWriter {
         into,
@@ -47,7 +87,7 @@ pub fn write_snapshot(view: &TreeView, into: impl Write) -> Result<TreeSummary> 
     file.pending.extend(snapshot::MAGIC.to_be_bytes());
     jute::write_i32(&mut file.pending, FILE_VERSION);
     jute::write_i64(&mut file.pending, -1);
-    let contents = write_contents(view, &mut file)?;
+    let contents = write_contents(view, Membership::Cleared, &mut file)?;
     let seal = i64::from(file.sum.finish());
     jute::write_i64(&mut file.pending, seal);
     jute::write_string(&mut file.pending, path::ROOT);
@@ -62,7 +102,7 @@ pub fn write_streamed(view: &TreeView, into: impl Write) -> Result<()> {
         sum: Adler32::new(),
         pending: Vec::new(),
     };
-    write_contents(view, &mut stream)?;
+    write_contents(view, Membership::Kept, &mut stream)?;
     jute::write_string(&mut stream.pending, snapshot::STREAM_END);
     stream.flush()
 }
@@ -70,6 +110,7 @@ pub fn write_streamed(view: &TreeView, into: impl Write) -> Result<()> {
 /// Writes the sessions, ACLs and nodes: everything between the header and the checksum.
 fn write_contents(
     view: &TreeView,
+    membership: Membership,
     file: &mut ChecksummedWriter<impl Write>,
 ) -> Result<TreeSummary> {
     let mut contents = TreeSummary::default();
@@ -83,8 +124,13 @@ fn write_contents(
     }
     write_acls(view, out);
     walk(view, |path, node| {
-        write_node(path, &node, &mut file.pending);
-        contents.count(node.owner(), node.data_bytes());
+        let data = if path == path::CONFIG && membership == Membership::Cleared {
+            Some(&[][..])
+        } else {
+            node.data()
+        };
+        write_node(path, &node, data, &mut file.pending);
+        contents.count(node.owner(), data.map_or(0, <[u8]>::len));
         if file.pending.len() > CHUNK_BYTES {
             file.flush()
         } else {
@@ -97,11 +143,11 @@ fn write_contents(
 }
 
 /// Visits every node, parents before their children.
-fn walk<'s>(
-    view: &'s TreeView,
-    mut visit: impl FnMut(&str, NodeRef<'s>) -> Result<()>,
-) -> Result<()> {
-    let mut waiting: Vec<(String, NodeRef<'s>)> = view
+fn walk<E>(
+    view: &TreeView,
+    mut visit: impl FnMut(&str, NodeRef<'_>) -> std::result::Result<(), E>,
+) -> std::result::Result<(), E> {
+    let mut waiting: Vec<(String, NodeRef<'_>)> = view
         .find(path::ROOT)
         .into_iter()
         .map(|root| (String::new(), root))
@@ -126,12 +172,10 @@ fn acl_number(id: AclId) -> i64 {
 
 fn write_acls(view: &TreeView, out: &mut Vec<u8>) {
     let mut ids = BTreeSet::new();
-    let Ok(()) = walk(view, |_, node| {
+    let Ok(()) = walk::<Infallible>(view, |_, node| {
         ids.insert(node.acl_id());
         Ok(())
-    }) else {
-        unreachable!("the visitor never fails");
-    };
+    });
     ids.remove(&AclId::OPEN);
     jute::write_i32(out, ids.len() as i32);
     for id in ids {
@@ -146,10 +190,10 @@ fn write_acls(view: &TreeView, out: &mut Vec<u8>) {
     }
 }
 
-fn write_node(path: &str, node: &NodeRef<'_>, out: &mut Vec<u8>) {
+fn write_node(path: &str, node: &NodeRef<'_>, data: Option<&[u8]>, out: &mut Vec<u8>) {
     let stat = node.stat();
     jute::write_string(out, path);
-    jute::write_buffer(out, node.data());
+    jute::write_buffer(out, data);
     jute::write_i64(out, acl_number(node.acl_id()));
     for field in [stat.czxid, stat.mzxid, stat.ctime, stat.mtime] {
         jute::write_i64(out, field);

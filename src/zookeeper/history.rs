@@ -13,9 +13,14 @@ use super::txn::{ZkTxn, zxid_of};
 use super::txn_log::ZkTxnLogReader;
 use super::{ZkReadError, ZkReadErrorKind};
 use falconer_core::tree::path;
+use falconer_wire::members::Members;
 use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read};
+use std::mem::discriminant;
+
+/// Size of a transaction's session, cxid, zxid, time and type, which identify it.
+const TXN_HEADER_BYTES: usize = 32;
 
 /// A callback that opens a file by name.
 pub type ZkFileOpener<'o> = dyn FnMut(&str) -> io::Result<Box<dyn Read>> + 'o;
@@ -25,14 +30,6 @@ pub type ZkFileOpener<'o> = dyn FnMut(&str) -> io::Result<Box<dyn Read>> + 'o;
 pub enum ZkLoadError {
     #[error("{file}: {damage}")]
     Damaged { file: String, damage: ZkReadError },
-    #[error(
-        "{snapshot} is a fuzzy snapshot that needs the log up to zxid {needed}, but the log ends at {last}"
-    )]
-    Incomplete {
-        snapshot: String,
-        last: Zxid,
-        needed: Zxid,
-    },
     #[error("{snapshot} and the log are inconsistent: {path} has no {what}")]
     Misfit {
         snapshot: String,
@@ -46,6 +43,20 @@ pub enum ZkLoadError {
 pub enum ImportWarning {
     #[error("no log reaches {snapshot}: any later writes would be missing")]
     NoLog { snapshot: String },
+    #[error(
+        "{snapshot} was written while the tree changed, up to zxid {needed}, and no log goes beyond {last}: some writes between them may be missing"
+    )]
+    Incomplete {
+        snapshot: String,
+        last: Zxid,
+        needed: Zxid,
+    },
+    #[error("{file}: zxid {zxid} is out of order, and does not repeat an earlier transaction")]
+    Conflict { file: String, zxid: Zxid },
+    #[error(
+        "{path} is a TTL node of ZooKeeper 3.5.3 (emulate353TTLNodes): such nodes would be missing, so create them again first"
+    )]
+    OldTtl { path: String },
     #[error("{file}: zxid {next} follows {last}: transactions between them are missing")]
     Gap {
         file: String,
@@ -68,10 +79,6 @@ pub enum ImportWarning {
     NoSnapshot { file: String },
     #[error("process {pid} has {file} open: any further writes would be missing")]
     Running { file: String, pid: u32 },
-    #[error(
-        "read the files of only {read} of {voters} voters: the others may have additional transactions"
-    )]
-    Minority { read: usize, voters: usize },
 }
 
 /// The result of comparing the tree with ZooKeeper's digests.
@@ -88,7 +95,7 @@ pub enum DigestStatus {
 /// The state rebuilt from the files of one server.
 pub struct ZkHistory {
     pub tree: ZkTree,
-    /// The zxid of the last transaction.
+    /// The zxid of the last transaction that the tree reflects.
     pub last: Zxid,
     /// Name of the snapshot that replay started from.
     pub snapshot: String,
@@ -124,7 +131,7 @@ pub fn last_zxid(files: &ZkDataFiles, open: &mut ZkFileOpener<'_>) -> Result<Zxi
     for file in files.logs.iter().rev() {
         let mut logged = None;
         read_log(&file.name, open, |zxid, _| {
-            logged = Some(zxid);
+            logged = logged.max(Some(zxid));
             Ok(())
         })?;
         if let Some(logged) = logged {
@@ -276,12 +283,44 @@ impl ZkReplay {
         files: &ZkDataFiles,
         open: &mut ZkFileOpener<'_>,
     ) -> Result<ZkReplay, ZkLoadError> {
+        // The zxid and a hash of the header of each transaction so far, in order.
+        let mut replayed = Vec::new();
         for log in files.logs_after(self.from) {
             read_log(&log.name, open, |zxid, entry| {
+                let header = entry.get(..TXN_HEADER_BYTES).unwrap_or(entry);
+                let identity = (zxid, crc32fast::hash(header));
+                if zxid > self.last {
+                    replayed.push(identity);
+                } else if zxid > self.from {
+                    // A follower can log a proposal again when it synchronizes with a leader.
+                    let is_repeated = replayed.binary_search(&identity).is_ok();
+                    return if is_repeated {
+                        Ok(())
+                    } else {
+                        self.apply_out_of_order(&log.name, zxid, entry)
+                    };
+                }
                 self.entry(&log.name, zxid, entry)
             })?;
         }
         Ok(self)
+    }
+
+    /// Applies the transaction anyway, as ZooKeeper does.
+    fn apply_out_of_order(
+        &mut self,
+        file: &str,
+        zxid: Zxid,
+        entry: &[u8],
+    ) -> Result<(), ZkReadError> {
+        self.tree.apply(&decode(entry)?);
+        self.txns += 1;
+        self.proven = false;
+        self.warn_once(ImportWarning::Conflict {
+            file: file.to_string(),
+            zxid,
+        });
+        Ok(())
     }
 
     /// Applies one transaction, unless it is at or before the snapshot's zxid.
@@ -291,16 +330,12 @@ impl ZkReplay {
         zxid: Zxid,
         entry: &[u8],
     ) -> Result<(), ZkReadError> {
-        let wrong = |what| ZkReadError {
-            offset: 0,
-            fault: ZkReadErrorKind::Wrong(what),
-        };
         self.logged = self.logged.max(zxid);
         if zxid <= self.from {
             return Ok(());
         }
         if zxid <= self.last {
-            return Err(wrong("transaction is out of order"));
+            return Err(invalid_entry("transaction is out of order"));
         }
         if !follows(self.last, zxid) {
             self.doubts.push(ImportWarning::Gap {
@@ -309,7 +344,7 @@ impl ZkReplay {
                 next: zxid,
             });
         }
-        let txn = ZkTxn::decode(entry).map_err(|_| wrong("malformed transaction"))?;
+        let txn = decode(entry)?;
         self.tree.apply(&txn);
         self.last = zxid;
         self.txns += 1;
@@ -322,7 +357,6 @@ impl ZkReplay {
     /// ahead of its digest. The next transaction resolves that mismatch.
     fn compare(&mut self, file: &str, logged: Option<u64>) {
         let zxid = self.last;
-        let found = self.tree.digest();
         let sealed = self
             .consistent_at
             .filter(|(whole, _)| *whole == zxid)
@@ -330,7 +364,8 @@ impl ZkReplay {
         let is_whole = self.checked == DigestStatus::Equal
             || self.consistent_at.is_some_and(|(whole, _)| whole < zxid);
         let mut digests = logged.into_iter().chain(sealed).peekable();
-        self.proven = digests.peek().is_some() && digests.all(|digest| digest == found);
+        self.proven =
+            digests.peek().is_some() && digests.all(|digest| self.tree.has_digest(digest));
         let differs = !self.proven && logged.or(sealed).is_some();
         self.checked = match self.checked {
             _ if self.proven => DigestStatus::Equal,
@@ -343,15 +378,17 @@ impl ZkReplay {
     }
 
     fn warn_digest_mismatch(&mut self, file: &str) {
-        if !self
-            .doubts
-            .iter()
-            .any(|doubt| matches!(doubt, ImportWarning::Digest { .. }))
-        {
-            self.doubts.push(ImportWarning::Digest {
-                file: file.to_string(),
-                zxid: self.last,
-            });
+        self.warn_once(ImportWarning::Digest {
+            file: file.to_string(),
+            zxid: self.last,
+        });
+    }
+
+    /// Keeps only the first warning of its kind.
+    fn warn_once(&mut self, warning: ImportWarning) {
+        let is_same_kind = |doubt| discriminant(doubt) == discriminant(&warning);
+        if !self.doubts.iter().any(is_same_kind) {
+            self.doubts.push(warning);
         }
     }
 
@@ -361,13 +398,6 @@ impl ZkReplay {
         mut self,
         newest_is_bad: Option<(String, ZkReadError)>,
     ) -> Result<ZkHistory, ZkLoadError> {
-        if let Some((needed, _)) = self.consistent_at.filter(|(whole, _)| *whole > self.last) {
-            return Err(ZkLoadError::Incomplete {
-                snapshot: self.snapshot,
-                last: self.last,
-                needed,
-            });
-        }
         if !self.proven
             && self
                 .consistent_at
@@ -379,6 +409,21 @@ impl ZkReplay {
             self.doubts.push(ImportWarning::NoLog {
                 snapshot: self.snapshot.clone(),
             });
+        }
+        let needed = self.consistent_at.map_or(Zxid::ZERO, |(whole, _)| whole);
+        let needed = needed.max(self.tree.last_change());
+        if needed > self.last {
+            self.doubts.push(ImportWarning::Incomplete {
+                snapshot: self.snapshot.clone(),
+                last: self.last,
+                needed,
+            });
+            // No node may be newer than the tree.
+            self.last = needed;
+        }
+        if let Some(path) = self.tree.first_353_ttl_node() {
+            self.doubts
+                .push(ImportWarning::OldTtl { path: path.into() });
         }
         if let Some((newest, damage)) = newest_is_bad.filter(|_| !self.proven) {
             self.doubts.push(ImportWarning::Older {
@@ -436,6 +481,18 @@ impl ZkReplay {
     }
 }
 
+/// The caller that knows the entry's offset fills it in.
+fn invalid_entry(what: &'static str) -> ZkReadError {
+    ZkReadError {
+        offset: 0,
+        fault: ZkReadErrorKind::Wrong(what),
+    }
+}
+
+fn decode(entry: &[u8]) -> Result<ZkTxn<'_>, ZkReadError> {
+    ZkTxn::decode(entry).map_err(|_| invalid_entry("malformed transaction"))
+}
+
 /// Returns whether `next` directly follows `last`. Every write takes a zxid, even if rejected, and
 /// a new epoch starts at counter 1.
 fn follows(last: Zxid, next: Zxid) -> bool {
@@ -443,15 +500,9 @@ fn follows(last: Zxid, next: Zxid) -> bool {
 }
 
 impl ZkHistory {
-    /// Returns the number of voters listed in `/zookeeper/config`, which exists since ZooKeeper
-    /// 3.5.
-    pub fn voters(&self) -> Option<usize> {
-        let config = self.tree.node("/zookeeper/config")?.data.as_deref()?;
-        let servers = std::str::from_utf8(config)
-            .ok()?
-            .lines()
-            .filter(|line| line.starts_with("server."));
-        let voters = servers.filter(|line| !line.contains(":observer")).count();
-        (voters > 0).then_some(voters)
+    /// Returns the membership in `/zookeeper/config`, which exists since ZooKeeper 3.5.
+    pub fn members(&self) -> Option<Members> {
+        let config = self.tree.node(path::CONFIG)?.data.as_deref()?;
+        Members::parse(std::str::from_utf8(config).ok()?).ok()
     }
 }

@@ -18,6 +18,7 @@
 mod compressed;
 mod convert;
 mod cutover;
+mod digest;
 pub mod election;
 mod entry;
 mod export;
@@ -40,7 +41,7 @@ mod tests;
 pub use compressed::Compression;
 pub use cutover::{CutoverState, ServingEnsemble};
 pub use entry::{answer, entry, refusal};
-pub use export::{snapshot_name, write_snapshot, write_streamed};
+pub use export::{ZkRequirements, snapshot_name, write_snapshot, write_streamed};
 pub use falconer_core::zk_password::password;
 pub use files::{VERSION_DIR, ZkDataFiles};
 pub use follower::ZkTreeLease;

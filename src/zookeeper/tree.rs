@@ -5,6 +5,7 @@
 //! the parent's counters, and a delete or update of a missing node is ignored. The digest verifies
 //! the result. Transactions are final results, so versions and permissions are not checked.
 
+use super::digest::TreeDigest;
 use super::txn::{ZkTxn, ZkTxnOp};
 use falconer_core::acl::ip_matches;
 use falconer_core::tree::owner::NodeOwner;
@@ -111,7 +112,7 @@ pub struct ZkTree {
     acl_ids: BTreeMap<Vec<u8>, ZkAclId>,
     /// The ids of all `ip` entries in `acls`.
     networks: BTreeSet<String>,
-    digest: u64,
+    digest: TreeDigest,
 }
 
 impl ZkTree {
@@ -161,9 +162,31 @@ impl ZkTree {
         &self.acls[id.0 as usize - 1]
     }
 
-    /// Returns ZooKeeper's tree digest: the sum over all nodes outside `/zookeeper/`.
+    /// Returns the tree digest of a ZooKeeper whose default charset is UTF-8.
     pub fn digest(&self) -> u64 {
-        self.digest
+        self.digest.utf8()
+    }
+
+    /// Returns whether a ZooKeeper that reports this digest has the same tree.
+    pub(super) fn has_digest(&self, digest: u64) -> bool {
+        self.digest.matches(digest)
+    }
+
+    /// Returns the zxid of the last change to any node. That of the membership is left out, because
+    /// it can be the start of an epoch.
+    pub(super) fn last_change(&self) -> Zxid {
+        self.nodes()
+            .filter(|(path, _)| *path != path::CONFIG)
+            .map(|(_, node)| node.stat.mzxid.max(node.stat.pzxid))
+            .fold(Zxid::ZERO, Zxid::max)
+    }
+
+    /// Returns a TTL node in the format of ZooKeeper 3.5.3, which reads as an ephemeral node
+    /// without a session.
+    pub(super) fn first_353_ttl_node(&self) -> Option<&str> {
+        let is_ttl = |owner: i64| owner.to_be_bytes()[0] == 0x80 && !self.has_session(owner);
+        let (_, paths) = self.ephemerals.iter().find(|(owner, _)| is_ttl(**owner))?;
+        paths.first().map(|path| &**path)
     }
 
     // ---- building
@@ -217,7 +240,7 @@ impl ZkTree {
         if self.nodes.contains_key(path) {
             return false;
         }
-        self.digest = self.digest.wrapping_add(item(path, &node));
+        self.digest.add(item(path, &node));
         if let NodeOwner::Session(id) = NodeOwner::of(node.stat.owner) {
             self.ephemerals.entry(id).or_default().insert(path.into());
         }
@@ -230,12 +253,9 @@ impl ZkTree {
         let Some(node) = self.nodes.get_mut(path) else {
             return false;
         };
-        let before = item(path, node);
+        self.digest.remove(item(path, node));
         change(node);
-        self.digest = self
-            .digest
-            .wrapping_sub(before)
-            .wrapping_add(item(path, node));
+        self.digest.add(item(path, node));
         true
     }
 
@@ -249,7 +269,7 @@ impl ZkTree {
         let Some(node) = self.nodes.remove(path) else {
             return;
         };
-        self.digest = self.digest.wrapping_sub(item(path, &node));
+        self.digest.remove(item(path, &node));
         if let NodeOwner::Session(id) = NodeOwner::of(node.stat.owner)
             && let Some(owned) = self.ephemerals.get_mut(&id)
         {
@@ -448,18 +468,7 @@ fn count_create(parent: &mut ZkNode, creates: Option<i32>, zxid: Zxid) {
 }
 
 /// Returns a node's contribution to the digest.
-fn item(path: &str, node: &ZkNode) -> u64 {
-    if path.starts_with("/zookeeper/") {
-        return 0;
-    }
-    let mut sum = crc32fast::Hasher::new();
-    // ZooKeeper's digest uses the empty string as the root's path.
-    sum.update(if path == path::ROOT {
-        b""
-    } else {
-        path.as_bytes()
-    });
-    sum.update(node.data.as_deref().unwrap_or_default());
-    sum.update(&node.stat.digest_bytes());
-    u64::from(sum.finalize())
+fn item(path: &str, node: &ZkNode) -> TreeDigest {
+    let data = node.data.as_deref().unwrap_or_default();
+    TreeDigest::of_node(path, data, &node.stat.digest_bytes())
 }

@@ -73,13 +73,7 @@ impl BaseSnapshot {
         let source = compression.open(BufReader::new(File::open(path).map_err(file_error(path))?));
         let snapshot = zookeeper::read_snapshot(source).map_err(|error| damaged(path, &error))?;
         let history = zookeeper::alone(snapshot).map_err(|error| damaged(path, &error))?;
-        // The file states its zxid only if it has a digest. The last change to a node is the best
-        // substitute.
-        let zxid = history
-            .tree
-            .nodes()
-            .map(|(_, node)| node.stat.mzxid.max(node.stat.pzxid))
-            .fold(history.last, Zxid::max);
+        let zxid = history.last;
         let mut records = Vec::new();
         let Ok(_) = ZkTreeRecords {
             tree: &history.tree,

@@ -4,18 +4,21 @@
 //! accepts them. ZooKeeper's files are never modified, so a rollback remains possible.
 
 mod source;
+mod voters;
 
 use crate::import::source::ImportSource;
+use crate::import::voters::OldVoters;
 use crate::output::print;
 use crate::storage::imported::store;
 use crate::storage::new_data_dir::create_with;
 use crate::{Exit, Serve, ServeFlags};
 use clap::Args;
-use falconer_config::Settings;
-use falconer_runtime::logging::stderr_line;
+use falconer_config::{Settings};
+use falconer_runtime::logging::{stderr_line, Escaped};
 use falconer_runtime::os::files::FileDisk;
 use falconer_wire::zxid::Zxid;
-use falconer_zookeeper::{ImportWarning, TreeSummary, ZkHistory, ZkTreeRecords};
+use falconer_zookeeper::{TreeSummary, ZkHistory, ZkTreeRecords};
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 /// Arguments of `falconer import`.
@@ -33,6 +36,10 @@ pub struct Import {
     /// ID of the new server, 0 to 65534.
     #[arg(long, value_name = "N")]
     pub id: Option<u16>,
+    /// Number of voters in the ZooKeeper ensemble; 1 for a standalone server. A majority of them
+    /// must be read. Default: as many as CONFIG or ZooKeeper's data lists, whichever is more.
+    #[arg(long, value_name = "N")]
+    pub voters: Option<NonZeroUsize>,
     /// Import even if the data cannot be fully verified. Warnings are still printed.
     #[arg(long)]
     pub accept_doubts: bool,
@@ -77,20 +84,21 @@ impl Import {
             .iter()
             .max_by_key(|source| source.rank())
             .expect("there is at least one source");
-        let mut history = best.load().map_err(|text| (Exit::Corrupt, text))?;
-        if let Some(voters) = history
-            .voters()
-            .filter(|voters| sources.len() <= voters / 2)
-        {
-            history.doubts.push(ImportWarning::Minority {
-                read: sources.len(),
-                voters,
-            });
+        let history = best.load().map_err(|text| (Exit::Corrupt, text))?;
+        let voters = OldVoters {
+            stated: self.voters.map(NonZeroUsize::get),
+            in_data: history.members(),
+            configured: config.ensemble.as_ref().map(|ensemble| ensemble.members()),
+        };
+        let mut doubts: Vec<String> = history.doubts.iter().map(ToString::to_string).collect();
+        if !best.has_logs() {
+            doubts.push(best.missing_log_advice());
         }
-        self.check_warnings(&history.doubts)?;
+        doubts.extend(voters.doubt(&sources, best));
+        self.check_warnings(&doubts)?;
         if history.last == Zxid::ZERO {
             return Err(failed(format!(
-                "{}: ZooKeeper has no transactions to import; start the server without importing",
+                "{}: these files contain no transactions to import",
                 best.name
             )));
         }
@@ -124,24 +132,16 @@ impl Import {
         names.iter().map(|name| ImportSource::open(name)).collect()
     }
 
-    fn check_warnings(&self, doubts: &[ImportWarning]) -> Result<(), ImportFailure> {
+    fn check_warnings(&self, doubts: &[String]) -> Result<(), ImportFailure> {
         for doubt in doubts {
-            stderr_line!("{doubt}");
+            stderr_line!("{}", Escaped(doubt));
         }
         if doubts.is_empty() || self.accept_doubts {
             return Ok(());
         }
-        let is_one_of_several = doubts
-            .iter()
-            .any(|doubt| matches!(doubt, ImportWarning::Minority { .. }));
-        let others = if is_one_of_several {
-            "Pass copies of all servers' data directories: --from DIR1 DIR2 DIR3. "
-        } else {
-            ""
-        };
-        Err(failed(format!(
-            "nothing was imported. {others}Use --accept-doubts to import anyway"
-        )))
+        Err(failed(
+            "nothing was imported. Use --accept-doubts to import anyway",
+        ))
     }
 }
 

@@ -20,20 +20,26 @@ pub(crate) struct ImportSource {
     pub name: String,
     files: ZkDataFiles,
     paths: BTreeMap<String, PathBuf>,
-    /// The server's current epoch. A standalone server has no `currentEpoch` file, so the epoch of
-    /// its last zxid is used.
-    epoch: u32,
+    data_dir: PathBuf,
+    /// From `myid`.
+    server_id: Option<u16>,
+    /// From `currentEpoch`, which a standalone server does not have.
+    current_epoch: Option<u32>,
     last: Zxid,
 }
 
 impl ImportSource {
     /// Opens `DATADIR` or `DATADIR,LOGDIR` and finds the last zxid.
     pub(crate) fn open(name: &str) -> Result<ImportSource, String> {
+        let data_dir = Path::new(name.split_once(',').map_or(name, |(data, _)| data));
+        let server_id = fs::read_to_string(data_dir.join("myid")).ok();
         let mut source = ImportSource {
             name: name.into(),
             files: ZkDataFiles::default(),
             paths: BTreeMap::new(),
-            epoch: 0,
+            data_dir: data_dir.canonicalize().unwrap_or_else(|_| data_dir.into()),
+            server_id: server_id.and_then(|text| text.trim().parse().ok()),
+            current_epoch: None,
             last: Zxid::ZERO,
         };
         for dir in name.split(',').map(Path::new) {
@@ -49,7 +55,6 @@ impl ImportSource {
         }
         source.last = zookeeper::last_zxid(&source.files, &mut |file| source.read(file, false))
             .map_err(|failure| source.explain(&failure))?;
-        source.epoch = source.epoch.max(source.last.epoch());
         Ok(source)
     }
 
@@ -67,10 +72,11 @@ impl ImportSource {
             }
         }
         if let Ok(text) = fs::read_to_string(dir.join("currentEpoch")) {
-            self.epoch = text
+            let epoch = text
                 .trim()
                 .parse()
                 .map_err(|_| io::Error::other("currentEpoch does not contain a number"))?;
+            self.current_epoch = Some(epoch);
         }
         Ok(())
     }
@@ -78,7 +84,37 @@ impl ImportSource {
     /// Returns the key that leader election compares. Among a majority, the highest-ranked server
     /// has every acknowledged write.
     pub(crate) fn rank(&self) -> (u32, Zxid) {
-        (self.epoch, self.last)
+        (self.epoch(), self.last)
+    }
+
+    pub(super) fn epoch(&self) -> u32 {
+        self.current_epoch.unwrap_or(0).max(self.last.epoch())
+    }
+
+    /// Returns whether the server has been a member of an ensemble.
+    pub(super) fn is_of_ensemble(&self) -> bool {
+        self.current_epoch.is_some()
+    }
+
+    pub(super) fn server_id(&self) -> Option<u16> {
+        self.server_id
+    }
+
+    pub(super) fn data_dir(&self) -> &Path {
+        &self.data_dir
+    }
+
+    pub(super) fn has_logs(&self) -> bool {
+        !self.files.logs.is_empty()
+    }
+
+    /// Names the usual reason why there is no transaction log.
+    pub(super) fn missing_log_advice(&self) -> String {
+        format!(
+            "{} contains no transaction log. If ZooKeeper has a dataLogDir, pass --from {},LOGDIR",
+            self.name,
+            self.data_dir.display()
+        )
     }
 
     /// Loads the server's state, with any warnings about it.

@@ -184,15 +184,18 @@ fn a_fuzzy_snapshot_is_incomplete_without_its_log() {
         .digest
         .unwrap();
     assert!(whole > Zxid(0x1cb), "{whole}");
-    let cut_off = fuzzy().without("log.12f").without("log.1fb").load().err();
-    assert_eq!(
-        cut_off,
-        Some(ZkLoadError::Incomplete {
-            snapshot: "snapshot.1cb".into(),
-            last: Zxid(0x1cb),
-            needed: whole
-        })
-    );
+    let cut_off = fuzzy()
+        .without("log.12f")
+        .without("log.1fb")
+        .load()
+        .unwrap();
+    let incomplete = ImportWarning::Incomplete {
+        snapshot: "snapshot.1cb".into(),
+        last: Zxid(0x1cb),
+        needed: whole,
+    };
+    assert!(cut_off.doubts.contains(&incomplete), "{:?}", cut_off.doubts);
+    assert_eq!(state_of(&cut_off).applied(), whole);
 }
 
 /// Nodes are written one by one while transactions continue. Replay must repair the snapshot
