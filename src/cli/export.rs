@@ -2,7 +2,8 @@
 //! back to ZooKeeper.
 //!
 //! The target must not contain ZooKeeper data: ZooKeeper would fall back to it if the new snapshot
-//! failed to load.
+//! failed to load. Nothing is written if ZooKeeper could end up without an acknowledged write,
+//! unless a flag accepts that cause.
 
 use crate::import::contents_lines;
 use crate::output::print;
@@ -16,11 +17,11 @@ use falconer_core::pipeline::load_state;
 use falconer_core::tree::TreeView;
 use falconer_core::zab::quorum::Ensemble;
 use falconer_runtime::hash_seed;
-use falconer_runtime::logging::stderr_line;
+use falconer_runtime::logging::{Escaped, stderr_line};
 use falconer_runtime::os::files::FileDisk;
 use falconer_wire::members::Members;
 use falconer_wire::zxid::Zxid;
-use falconer_zookeeper::{TreeSummary, VERSION_DIR, snapshot_name, write_snapshot};
+use falconer_zookeeper::{TreeSummary, VERSION_DIR, ZkRequirements, snapshot_name, write_snapshot};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
@@ -29,6 +30,8 @@ use std::path::{Path, PathBuf};
 
 /// Staging directory, renamed to `version-2` when the snapshot is complete.
 const UNFINISHED_DIR: &str = "version-2.unfinished";
+/// ZooKeeper's default `jute.maxbuffer`.
+const JUTE_MAXBUFFER_DEFAULT: usize = 0xf_ffff;
 
 /// Arguments of `falconer export`.
 #[derive(Args, Debug)]
@@ -42,6 +45,17 @@ pub struct Export {
     /// separate. Default: the directories in CONFIG.
     #[arg(long, value_name = "DIR[,LOGDIR]", num_args = 1..)]
     pub from: Vec<String>,
+    /// Export even if the voters that are left out could have acknowledged writes by themselves.
+    /// Such writes are lost.
+    #[arg(long)]
+    pub accept_minority: bool,
+    /// Confirm that ZooKeeper will start with extendedTypesEnabled=true. Without that setting, it
+    /// deletes TTL nodes.
+    #[arg(long)]
+    pub extended_types: bool,
+    /// The jute.maxbuffer that ZooKeeper will start with. No node may be larger.
+    #[arg(long, value_name = "BYTES", default_value_t = JUTE_MAXBUFFER_DEFAULT)]
+    pub jute_maxbuffer: usize,
 }
 
 /// Prints a summary to standard output.
@@ -82,6 +96,9 @@ impl ExportSource {
             }
             error => error.to_string(),
         })?;
+        if let Some(explanation) = disk.explain_displaced_writes(&found) {
+            return Err(explanation);
+        }
         if let Some(acknowledged) = found.lost_writes(&disk) {
             return Err(format!(
                 "the log in {log} is an old copy: it ends at zxid {}, but the server has \
@@ -132,7 +149,7 @@ impl Export {
             |_| (),
         )
         .map_err(|error| error.to_string())?;
-        warn_about_minority(&sources, &state);
+        self.check_for_losses(&sources, &state)?;
         let mut contents = TreeSummary::default();
         let mut staged = Vec::new();
         let in_dir = |dir: &Path, error: io::Error| format!("{}: {error}", dir.display());
@@ -154,6 +171,48 @@ impl Export {
                      takeover shadow` there to keep their sessions\n";
         }
         Ok(text)
+    }
+
+    /// Fails with every cause of a loss that the user has not accepted.
+    fn check_for_losses(&self, sources: &[ExportSource], state: &TreeView) -> Result<(), String> {
+        let mut problems = Vec::new();
+        if let Some(unread) = unread_quorum(sources, state) {
+            let problem = format!(
+                "acknowledged writes may be missing, because the data of these voters was not \
+                 read: {unread}"
+            );
+            if self.accept_minority {
+                stderr_line!("warning: {problem}");
+            } else {
+                problems.push(format!(
+                    "{problem}. Add their directories to --from, or pass --accept-minority if they \
+                     are lost"
+                ));
+            }
+        }
+        let needs = ZkRequirements::of(state);
+        if let Some(path) = needs.ttl_node.filter(|_| !self.extended_types) {
+            problems.push(format!(
+                "{} is a TTL node, which ZooKeeper deletes by default. Set \
+                 extendedTypesEnabled=true on every ZooKeeper server, and pass --extended-types",
+                Escaped(&path)
+            ));
+        }
+        if needs.largest_bytes > self.jute_maxbuffer {
+            let enough = (needs.largest_bytes + 1024).next_multiple_of(1 << 20);
+            problems.push(format!(
+                "{} takes {} bytes, and ZooKeeper may not start with a node above its \
+                 jute.maxbuffer of {}. Give every ZooKeeper server -Djute.maxbuffer={enough}, and \
+                 pass --jute-maxbuffer {enough}",
+                Escaped(&needs.largest_node),
+                needs.largest_bytes,
+                self.jute_maxbuffer
+            ));
+        }
+        if problems.is_empty() {
+            return Ok(());
+        }
+        Err(format!("nothing was exported:\n{}", problems.join("\n")))
     }
 
     /// Returns the configured directories. Fails if there are several voters, since one server may
@@ -186,15 +245,14 @@ impl Export {
     }
 }
 
-/// Warns if the voters that were not read could have acknowledged writes by themselves.
-fn warn_about_minority(sources: &[ExportSource], state: &TreeView) {
-    let Some(members) = state.members().and_then(|text| Members::parse(text).ok()) else {
-        return;
-    };
+/// Lists the voters that were not read, if they could have acknowledged writes by themselves.
+fn unread_quorum(sources: &[ExportSource], state: &TreeView) -> Option<String> {
+    let members = Members::parse(state.members()?).ok()?;
+    // An empty directory says nothing about what its server has acknowledged.
     let is_read = |server: u16| {
-        sources
-            .iter()
-            .any(|source| source.found.superblock.server == u64::from(server))
+        sources.iter().any(|source| {
+            source.found.superblock.server == u64::from(server) && !source.found.is_empty()
+        })
     };
     let ensemble = Ensemble::from(&members);
     let unread: Vec<u16> = ensemble
@@ -203,22 +261,14 @@ fn warn_about_minority(sources: &[ExportSource], state: &TreeView) {
         .collect();
     // A server that began standalone without an id has id 0 in its superblock, and is one of those
     // that seem unread.
-    if ensemble.is_quorum(|server| {
+    let is_quorum = ensemble.is_quorum(|server| {
         unread
             .iter()
             .skip(usize::from(is_read(0)))
             .any(|unread| *unread == server)
-    }) {
-        let unread = unread
-            .iter()
-            .map(u16::to_string)
-            .collect::<Vec<_>>()
-            .join(", ");
-        stderr_line!(
-            "warning: acknowledged writes may be missing, because the data of these voters was \
-             not read: {unread}"
-        );
-    }
+    });
+    let ids: Vec<String> = unread.iter().map(u16::to_string).collect();
+    is_quorum.then(|| ids.join(", "))
 }
 
 fn ensure_distinct(dirs: &[PathBuf]) -> Result<(), String> {
@@ -275,10 +325,6 @@ fn summary(from: &str, to: &[PathBuf], zxid: Zxid, contents: &TreeSummary) -> St
             "written   {}\n",
             dir.join(VERSION_DIR).join(snapshot_name(zxid)).display()
         );
-    }
-    if contents.ttls > 0 {
-        text += "note      start ZooKeeper with extendedTypesEnabled=true, or it will delete the \
-                 TTL nodes\n";
     }
     if contents.strangers > 0 {
         let expiring = contents.strangers;

@@ -192,7 +192,7 @@ def test_there_and_back(zookeeper, make_server):
     code, _, complaints = falconer("export", "--from", new.data_dir, "--to", old.data_dir)
     assert code == 1 and "move it away first: mv" in complaints, complaints
     shutil.move(old.data_dir / "version-2", old.home / "version-2.old")
-    code, out, complaints = falconer("export", "--from", new.data_dir, "--to", old.data_dir)
+    code, out, complaints = falconer("export", "--from", new.data_dir, "--to", old.data_dir, "--extended-types")
     assert code == 0 and "will expire" not in out, complaints + out
     old.start()
     assert everything.differences(before, everything.picture(old)) == []
