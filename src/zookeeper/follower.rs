@@ -16,6 +16,9 @@
 //! ```
 //! The marker has the same zxid on every server. A checkpoint lasts only as long as its link, so it
 //! never spans two epochs.
+//!
+//! The link stays open after the barrier. If the leader commits the barrier, it still had a quorum,
+//! and the attempt fails.
 
 use super::convert::ZkTxnConverter;
 use super::history::{DigestStatus, ImportWarning, ZkHistory, ZkLoadError, ZkReplay};
@@ -24,6 +27,7 @@ use super::snapshot::ZkSnapshot;
 use super::tree::ZkTree;
 use super::txn::{ZkTxn, kind, zxid_of};
 use super::{ZkReadError, ZkReadErrorKind};
+use falconer_core::tree::path::CONFIG;
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::jute::{self, JuteReader, Malformed};
 use falconer_wire::zxid::Zxid;
@@ -39,6 +43,8 @@ const DELETE: i32 = 2;
 const MARK_CXID: i32 = 0x4d41_524b;
 /// The cxid of a checkpoint's marker, after those of [`TakeoverMarker`].
 const CHECKPOINT_CXID: i32 = MARK_CXID + 2;
+const STILL_COMMITTING: &str = "the old ensemble still had a quorum after the barrier: a stopped \
+    server has returned, or a setting such as oraclePath lets the leader commit alone";
 
 /// The reason why a link to the leader must be closed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -53,6 +59,8 @@ pub enum ZkLinkError {
     Order { zxid: Zxid },
     #[error("the leader is missing committed transactions")]
     Fork,
+    #[error("{STILL_COMMITTING}")]
+    StillCommitting,
     #[error("{0}")]
     Differs(ImportWarning),
 }
@@ -117,14 +125,19 @@ fn marker_request(cxid: i32, attempt: i64) -> Vec<u8> {
     out
 }
 
-/// Returns the attempt if `entry` is the transaction of a marker with this cxid.
-fn marker_attempt(entry: &[u8], cxid: i32) -> Result<Option<i64>, Malformed> {
+/// Returns a transaction's session, cxid and type.
+fn header_of(entry: &[u8]) -> Result<(i64, i32, i32), Malformed> {
     let mut reader = JuteReader::new(entry);
     let session = reader.i64()?;
-    let found = reader.i32()?;
+    let cxid = reader.i32()?;
     let _zxid = reader.i64()?;
     let _time_ms = reader.i64()?;
-    let kind = reader.i32()?;
+    Ok((session, cxid, reader.i32()?))
+}
+
+/// Returns the attempt if `entry` is the transaction of a marker with this cxid.
+fn marker_attempt(entry: &[u8], cxid: i32) -> Result<Option<i64>, Malformed> {
+    let (session, found, kind) = header_of(entry)?;
     Ok((found == cxid && kind == kind::ERROR).then_some(session))
 }
 
@@ -186,6 +199,8 @@ pub struct ZkFollower {
     /// The attempt whose [`TakeoverMarker::Proof`] was committed on this link, if any.
     proof: Option<i64>,
     barrier: Option<TakeoverBarrier>,
+    /// The last attempt whose barrier did not end the old ensemble's history.
+    revoked: Option<i64>,
     /// The attempt that has a checkpoint on this link, if any.
     checkpoint: Option<(i64, CheckpointPhase)>,
     outgoing: Vec<u8>,
@@ -212,6 +227,7 @@ impl Default for ZkFollower {
             members: Vec::new(),
             proof: None,
             barrier: None,
+            revoked: None,
             checkpoint: None,
             outgoing: Vec::new(),
         }
@@ -312,6 +328,15 @@ impl ZkFollower {
         }
     }
 
+    /// Fails the attempt whose barrier has arrived, because the old ensemble has had a quorum since.
+    /// The caller must reconnect.
+    pub fn revoke_barrier(&mut self) {
+        if let Some(barrier) = self.barrier {
+            self.revoked = Some(barrier.attempt);
+            self.hang_up();
+        }
+    }
+
     /// Returns and clears the bytes to send to the leader.
     pub fn outgoing(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.outgoing)
@@ -367,12 +392,12 @@ impl ZkFollower {
     }
 
     fn on_proposal(&mut self, entry: Vec<u8>) -> Result<(), ZkLinkError> {
-        if self.barrier.is_some() {
-            return Ok(());
-        }
         let zxid = zxid_of(&entry)?;
         if self.acknowledges {
             packet::ack(zxid, &mut self.outgoing);
+        }
+        if self.barrier.is_some() {
+            return Ok(());
         }
         self.proposed = self.proposed.max(zxid);
         if zxid
@@ -394,6 +419,10 @@ impl ZkFollower {
     }
 
     fn on_commit(&mut self, zxid: Zxid) -> Result<(), ZkLinkError> {
+        if self.barrier.is_some_and(|barrier| zxid >= barrier.zxid) {
+            self.revoke_barrier();
+            return Err(ZkLinkError::StillCommitting);
+        }
         // The transaction is already in the snapshot, or the barrier has arrived.
         if zxid <= self.committed() || self.barrier.is_some() {
             return Ok(());
@@ -428,6 +457,11 @@ impl ZkFollower {
             replay.entry(LEADER, zxid, &entry)?;
             if let Some(warning) = replay.doubts().first() {
                 return Err(ZkLinkError::Differs(warning.clone()));
+            }
+            if let (.., kind::RECONFIG) = header_of(&entry)?
+                && let Some(config) = replay.tree().node(CONFIG)
+            {
+                self.members = config.data.as_deref().unwrap_or_default().to_vec();
             }
             if let Some((attempt, phase @ CheckpointPhase::Expected)) = &mut self.checkpoint
                 && marker_attempt(&entry, CHECKPOINT_CXID)? == Some(*attempt)
@@ -492,15 +526,19 @@ impl ZkFollower {
         Ok(())
     }
 
-    /// Returns a value that changes whenever the checkpoint's marker or a proof has been processed.
-    pub fn markers_seen(&self) -> (bool, Option<i64>) {
+    /// Returns a value that changes whenever a marker has been processed.
+    pub fn markers_seen(&self) -> (bool, Option<i64>, Option<TakeoverBarrier>) {
         (
             matches!(self.checkpoint, Some((_, CheckpointPhase::Expected))),
             self.proof,
+            self.barrier,
         )
     }
 
     fn checkpoint_phase(&mut self, attempt: i64) -> Result<&mut CheckpointPhase, &'static str> {
+        if self.revoked == Some(attempt) {
+            return Err(STILL_COMMITTING);
+        }
         match self.checkpoint.as_mut().filter(|(of, _)| *of == attempt) {
             None => Err("the switch was aborted, or the connection to the old leader has ended"),
             Some((_, CheckpointPhase::Failed(why))) => Err(why),

@@ -121,12 +121,15 @@ impl ControlHandler {
 
     fn inspect(&self) -> ShadowInspection {
         let old = self.link.old();
-        let lease = self.link.with_follower(|follower| follower.lease());
         let mut findings = settings::compare(old, &self.config);
+        match self.relay.disabled_because() {
+            Some(reason) => findings.notes.push(reason),
+            None => findings.warnings.extend(self.relay.blocked_because()),
+        }
+        let lease = self.link.with_follower(|follower| follower.lease());
         findings
             .warnings
             .extend(scan::problems(lease.tree(), &self.config));
-        findings.notes.extend(self.relay.disabled_because());
         let relayed = self.relay.sessions_on_leader();
         let relayed = lease
             .tree()

@@ -5,11 +5,12 @@
 //! never finds the new ones. The proxy therefore adds the new servers to that list, and `check`
 //! reports the clients that bypass the proxy.
 
+use super::old::client_address;
 use super::status::ShadowInspection;
 use falconer_core::tree::path::CONFIG;
 use falconer_runtime::survey::{SurveyOptions, four_letters};
 use falconer_wire::jute::{self, JuteReader};
-use falconer_wire::members::{Member, Members, bracketed};
+use falconer_wire::members::{Member, Members};
 use falconer_wire::record::Stat;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -119,7 +120,7 @@ pub(super) fn warning(
         }
     };
     Some(format!(
-        "{subject} and are not proxied by a new server. Curator replaces its connect string with \
+        "{subject} and are not proxied to the old leader. Curator replaces its connect string with \
          the old servers' client addresses in {CONFIG}, so it would lose its session in the \
          switch: restart these clients with only the new servers' addresses, or with \
          ensembleTracker(false){hint}"
@@ -129,7 +130,7 @@ pub(super) fn warning(
 /// Returns the sessions that watch `/zookeeper/config` on one server, or `None` if it does not
 /// tell.
 fn config_watchers(server: &Member) -> Option<Vec<i64>> {
-    let address = format!("{}:{}", bracketed(&server.host), server.client_port?);
+    let address = client_address(server)?;
     let options = SurveyOptions {
         patience: COMMAND_TIMEOUT,
         tls: None,

@@ -2,16 +2,18 @@
 //! the [`ZkFollower`] state machine, and reconnects when the connection ends. All protocol
 //! decisions are the state machine's.
 
-use super::old::OldEnsemble;
+use super::old::{OldEnsemble, client_address, host_and_port};
 use super::status::ShadowStatus;
+use falconer_runtime::survey;
 use falconer_wire::members::Member;
 use falconer_zookeeper::{
     CutoverState, TakeoverMarker, ZkFollower, ZkInput, ZkLeaderPacket, ZkLinkError, ZkLinkPhase,
-    ZkReadError, ZkReadErrorKind, ZkTreeLease, read_streamed,
+    ZkReadError, ZkReadErrorKind, ZkTreeLease, packet, read_streamed,
 };
+use std::cmp::Reverse;
 use std::convert::Infallible;
 use std::io::{self, Error, ErrorKind, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::{Shutdown, TcpStream};
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -44,8 +46,6 @@ enum ZkLeaderLinkEnd {
     Broken(#[from] ZkLinkError),
     #[error("the connection was closed or timed out")]
     Gone,
-    #[error("the cutover barrier was reached")]
-    Barrier,
     #[error("the new servers have taken over")]
     Stopped,
     #[error(transparent)]
@@ -126,10 +126,8 @@ impl ZkLeaderLink {
         loop {
             thread::sleep(DIAL_PAUSE);
             for (server, backoff) in &mut voters {
-                // After a barrier, wait until the switch attempt is released.
-                let is_paused = |inner: &mut ZkLeaderLinkState| {
-                    !inner.stopped && (inner.handed_over || inner.follower.barrier().is_some())
-                };
+                // After a hand-over, wait until the switch attempt is released.
+                let is_paused = |inner: &mut ZkLeaderLinkState| !inner.stopped && inner.handed_over;
                 if self
                     .changed
                     .wait_while(self.lock(), is_paused)
@@ -145,6 +143,10 @@ impl ZkLeaderLink {
                 let Ok(socket) = connect(server) else {
                     continue;
                 };
+                if self.is_past_barrier() {
+                    self.revoke_barrier_if_leader(&socket);
+                    continue;
+                }
                 let Err(end) = self.follow(server, &socket);
                 let has_led = self.on_disconnect(server, &end);
                 backoff.note(has_led, Instant::now());
@@ -152,11 +154,33 @@ impl ZkLeaderLink {
         }
     }
 
+    fn is_past_barrier(&self) -> bool {
+        let inner = self.lock();
+        inner.handed_over || inner.follower.barrier().is_some()
+    }
+
+    /// A server sends its epoch only once a quorum follows it. After the barrier's link has ended,
+    /// such a leader could commit writes unseen.
+    fn revoke_barrier_if_leader(&self, mut socket: &TcpStream) {
+        let mut greeting = Vec::new();
+        packet::follower_info(self.learner_id(), 0, &mut greeting);
+        if socket.write_all(&greeting).is_ok()
+            && let Ok(ZkLeaderPacket::LeaderInfo { epoch }) =
+                ZkLeaderPacket::read(&mut ZkInput::new(socket))
+        {
+            tracing::warn!(epoch, "ZooKeeper has a leader after the barrier");
+            self.lock().follower.revoke_barrier();
+        }
+    }
+
+    fn learner_id(&self) -> i64 {
+        LEARNER_ID_BASE + i64::from(self.server)
+    }
+
     /// Cleans up after a connection ends, and returns true if the server had acted as leader.
     fn on_disconnect(&self, server: &Member, end: &ZkLeaderLinkEnd) -> bool {
         let mut inner = self.lock();
-        inner.socket = None;
-        let has_led = inner.follower.phase() > ZkLinkPhase::Greeting;
+        let has_led = inner.socket.take().is_some();
         let name = format!("server {} ({})", server.id, server.host);
         if has_led {
             tracing::warn!(
@@ -183,7 +207,7 @@ impl ZkLeaderLink {
         has_led
     }
 
-    /// Follows `server` until the connection ends or a barrier is reached.
+    /// Follows `server` until the connection ends.
     fn follow(
         &self,
         server: &Member,
@@ -191,9 +215,7 @@ impl ZkLeaderLink {
     ) -> Result<Infallible, ZkLeaderLinkEnd> {
         let mut input = ZkInput::new(socket.try_clone()?);
         let mut inner = self.lock();
-        inner
-            .follower
-            .dial(LEARNER_ID_BASE + i64::from(self.server));
+        inner.follower.dial(self.learner_id());
         socket.write_all(&inner.follower.outgoing())?;
         drop(inner);
         loop {
@@ -218,10 +240,11 @@ impl ZkLeaderLink {
                 self.changed.notify_all();
             }
             if input.is_drained() {
-                socket.write_all(&inner.follower.outgoing())?;
-            }
-            if inner.follower.barrier().is_some() {
-                return Err(ZkLeaderLinkEnd::Barrier);
+                let sent = socket.write_all(&inner.follower.outgoing());
+                // After the barrier, the last packets of a stopped leader must still be read.
+                if inner.follower.barrier().is_none() {
+                    sent?;
+                }
             }
         }
     }
@@ -359,7 +382,18 @@ impl ZkLeaderLink {
     /// Hands over the state at this attempt's barrier. Following pauses until
     /// [`ZkLeaderLink::resume`].
     pub(super) fn hand_over(&self, attempt: i64) -> Result<ZkFollower, &'static str> {
-        let mut inner = self.lock();
+        // Until the link has ended, a commit of the barrier may be on its way.
+        let is_linked = |inner: &mut ZkLeaderLinkState| {
+            inner.socket.is_some() && inner.follower.barrier().is_some()
+        };
+        let (mut inner, wait) = self
+            .changed
+            .wait_timeout_while(self.lock(), self.tick() * (SILENT_TICKS + 1), is_linked)
+            .expect("the link lock is not poisoned");
+        if wait.timed_out() {
+            return Err("the old leader is still running");
+        }
+        inner.follower.check_log(attempt)?;
         if inner
             .follower
             .barrier()
@@ -374,6 +408,10 @@ impl ZkLeaderLink {
     /// Ends the current attempt, if any, and resumes following.
     pub(super) fn resume(&self) {
         let mut inner = self.lock();
+        if let (Some(_), Some(socket)) = (inner.follower.barrier(), &inner.socket) {
+            // This link has skipped the proposals after the barrier. It may have ended already.
+            let _ = socket.shutdown(Shutdown::Both);
+        }
         inner.follower.end_attempt();
         inner.handed_over = false;
         self.changed.notify_all();
@@ -388,18 +426,22 @@ impl ZkLeaderLink {
         self.changed.notify_all();
     }
 
-    /// Returns the old servers' ids and client addresses. The leader comes first, because it keeps
-    /// running until the barrier. There are none while the leader or the tree's ACLs are unknown.
-    pub(super) fn client_addresses(&self) -> Vec<(u16, (String, u16))> {
+    /// Returns the old servers' ids and client addresses. Those that a switch leaves serving longest
+    /// come first. There are none while the leader or the tree's ACLs are unknown.
+    pub(super) fn client_addresses(&self) -> Vec<(u16, String)> {
         if !self.is_following() {
             return Vec::new();
         }
         let leader = self.leader();
+        let is_leader = |server: &Member| Some(server.id) == leader;
         let mut servers: Vec<&Member> = self.old.members.servers().iter().collect();
-        servers.sort_by_key(|server| Some(server.id) != leader);
+        if self.old.settings.text("leaderServes") == Some("no") {
+            servers.retain(|server| !is_leader(server));
+        }
+        servers.sort_by_key(|server| Reverse((is_leader(server), server.observer, server.id)));
         servers
             .into_iter()
-            .filter_map(|server| Some((server.id, (server.host.clone(), server.client_port?))))
+            .filter_map(|server| Some((server.id, client_address(server)?)))
             .collect()
     }
 }
@@ -434,12 +476,12 @@ impl DialBackoff {
     }
 }
 
+/// Connects to the first of the server's peer addresses that accepts.
 fn connect(server: &Member) -> io::Result<TcpStream> {
-    let address = (server.host.as_str(), server.peer_port)
-        .to_socket_addrs()?
-        .next()
-        .ok_or(ErrorKind::NotFound)?;
-    let socket = TcpStream::connect_timeout(&address, DIAL_TIMEOUT)?;
+    let socket = server
+        .places()
+        .find_map(|(host, port)| survey::connect(&host_and_port(host, port), DIAL_TIMEOUT).ok())
+        .ok_or(ErrorKind::NotConnected)?;
     // On the same machine, connecting to a closed port can result in a TCP self-connect.
     if socket.local_addr()? == socket.peer_addr()? {
         return Err(ErrorKind::ConnectionRefused.into());

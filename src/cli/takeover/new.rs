@@ -5,20 +5,20 @@
 //! An attempt is reported as aborted only if no new server can ever start serving because of it.
 
 use super::channel::{ControlChannel, ControlKey, ControlRole};
+use super::old::host_and_port;
 use super::status::{ShadowStatus, SurveyedShadow};
 use super::{CONTROL_TIMEOUT, ControlRequest, StepResponse, TakeoverFailure, load, server_name};
 use crate::Exit;
 use clap::Args;
-use falconer_admin::status::ServerStatus;
+use falconer_admin::status::{ServerStatus};
 use falconer_config::{ConfigSources, EnsembleConfig, Settings};
-use falconer_runtime::survey::{SurveyOptions, survey};
-use falconer_wire::members::{Member, Members, bracketed};
+use falconer_runtime::survey::{SurveyOptions, survey, connect};
+use falconer_wire::members::{Member, Members};
 use falconer_wire::zxid::Zxid;
 use falconer_zookeeper::{CutoverState, ServingEnsemble};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::net::{TcpStream, ToSocketAddrs};
 use std::path::PathBuf;
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
@@ -220,13 +220,7 @@ impl NewEnsemble {
         };
         found
             .iter()
-            .filter_map(|found| {
-                Some(format!(
-                    "{}:{}",
-                    bracketed(&found.member.host),
-                    port(found)?
-                ))
-            })
+            .filter_map(|found| Some(host_and_port(&found.member.host, port(found)?)))
             .collect()
     }
 
@@ -319,11 +313,10 @@ fn call<T: DeserializeOwned>(
     request: ControlRequest,
     timeout: Duration,
 ) -> io::Result<T> {
-    let address = (server.host.as_str(), server.peer_port)
-        .to_socket_addrs()?
-        .next()
-        .ok_or(ErrorKind::NotFound)?;
-    let stream = TcpStream::connect_timeout(&address, CONTROL_TIMEOUT)?;
+    let stream = connect(
+        &host_and_port(&server.host, server.peer_port),
+        CONTROL_TIMEOUT,
+    )?;
     stream.set_read_timeout(Some(timeout))?;
     stream.set_write_timeout(Some(CONTROL_TIMEOUT))?;
     let mut channel = ControlChannel::open(stream, key, ControlRole::Client)?;

@@ -5,10 +5,11 @@ use crate::access::ClientSettings;
 use crate::connection::ClientConnection;
 use falconer_config::java_properties;
 use falconer_core::tree::path::CONFIG;
-use falconer_wire::members::{Member, Members, bracketed};
+use falconer_wire::members::{Member, Members, bracketed, is_wildcard};
 use falconer_wire::request::Request;
 use falconer_wire::response::Response;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::Path;
 
 /// ZooKeeper's default `tickTime`.
@@ -50,6 +51,7 @@ impl OldEnsemble {
             .try_for_each(|key| settings.number(key).map(drop))?;
         let members = settings.members(file)?;
         settings.ensure_followable()?;
+        settings.ensure_majority_quorum(&members)?;
         Ok(OldEnsemble {
             members,
             tick_ms: settings.number_or("tickTime", TICK_MS),
@@ -121,9 +123,32 @@ pub(super) fn with_addresses_from(members: &Members, other: &Members) -> Members
     .unwrap_or_else(|_| members.clone())
 }
 
+/// Returns the `HOST:PORT` at which a server accepts clients. The host can differ from its peers'.
+pub(super) fn client_address(server: &Member) -> Option<String> {
+    // Loopback on another machine cannot be reached, and here it would lead to another server.
+    let is_usable =
+        |host: &&str| !is_wildcard(host) && (!is_loopback(host) || is_loopback(&server.host));
+    let host = server.client_address.as_deref().filter(is_usable);
+    Some(host_and_port(
+        host.unwrap_or(&server.host),
+        server.client_port?,
+    ))
+}
+
+pub(super) fn host_and_port(host: &str, port: u16) -> String {
+    format!("{}:{port}", bracketed(host))
+}
+
+pub(super) fn is_loopback(host: &str) -> bool {
+    host == "localhost"
+        || host
+            .parse::<IpAddr>()
+            .is_ok_and(|address| address.is_loopback())
+}
+
 fn read_membership(server: &Member) -> Option<Members> {
     let settings = ClientSettings {
-        server: format!("{}:{}", bracketed(&server.host), server.client_port?),
+        server: client_address(server)?,
         ..ClientSettings::default()
     };
     let mut connection = ClientConnection::open(&settings, REQUEST_TIMEOUT_S).ok()?;
@@ -243,6 +268,20 @@ impl OldZooCfg {
         Err(format!(
             "{}: cannot follow servers with {key}=true; set {remedy} with a rolling restart, or \
              use `falconer import`",
+            self.name
+        ))
+    }
+
+    /// Fails if the old leader could commit alone, because the switch relies on taking its majority
+    /// away. ZooKeeper consults the oracle only in an ensemble of two voters.
+    fn ensure_majority_quorum(&self, members: &Members) -> Result<(), String> {
+        let voters = members.servers().iter().filter(|server| !server.observer);
+        if self.text("oraclePath").is_none() || voters.count() > 2 {
+            return Ok(());
+        }
+        Err(format!(
+            "{}: with oraclePath, the old leader keeps committing during the switch; remove it \
+             with a rolling restart, or use `falconer import`",
             self.name
         ))
     }

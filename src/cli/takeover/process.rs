@@ -2,6 +2,7 @@
 //!
 //! A server counts as gone only when its ports refuse connections.
 
+use super::old::{client_address, host_and_port};
 use falconer_runtime::send_signal;
 use falconer_wire::members::Member;
 use signal_hook::consts::SIGKILL;
@@ -10,7 +11,8 @@ use std::io::{self, ErrorKind, IsTerminal, Read, Seek};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
-use std::thread;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -19,6 +21,9 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const CONNECT_TIMEOUTS: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
 /// How long an idle connection counts as evidence that the server is running.
 const IDLE_MAX: Duration = Duration::from_secs(1);
+/// Interval between probes of a stopped server. A JVM opens its ports for much longer than this
+/// before it can acknowledge a write.
+const RETURN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 // ---- Probes
 
@@ -71,14 +76,10 @@ impl PortWatcher<'_> {
         {
             return ProbedState::Running;
         }
-        let Member {
-            host,
-            client_port,
-            election_port,
-            ..
-        } = self.server;
         self.idle = None;
-        match client_port.map_or(Err(ProbedState::Gone), |port| connect(host, port)) {
+        let client = client_address(self.server);
+        let election = host_and_port(&self.server.host, self.server.election_port);
+        match client.map_or(Err(ProbedState::Gone), |address| connect(&address)) {
             Ok(stream) => {
                 self.idle = stream
                     .set_nonblocking(true)
@@ -86,33 +87,68 @@ impl PortWatcher<'_> {
                     .map(|()| (stream, Instant::now()));
                 ProbedState::Running
             }
-            Err(state) => connect(host, *election_port)
+            Err(state) => connect(&election)
                 .err()
                 .map_or(ProbedState::Running, |other| other.max(state)),
         }
     }
 }
 
-fn connect(host: &str, port: u16) -> Result<TcpStream, ProbedState> {
-    let address = (host, port)
-        .to_socket_addrs()
-        .ok()
-        .and_then(|mut found| found.next())
-        .ok_or(ProbedState::Silent)?;
+/// Probes a stopped server in the background, to notice a return that does not last.
+pub(super) struct ReturnWatcher {
+    /// Dropping it ends the thread.
+    keep_going: mpsc::Sender<()>,
+    thread: JoinHandle<bool>,
+}
+
+impl ReturnWatcher {
+    pub(super) fn start(server: &Member) -> ReturnWatcher {
+        let server = server.clone();
+        let (keep_going, ended) = mpsc::channel();
+        let thread = thread::spawn(move || {
+            while ended.recv_timeout(RETURN_POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                if PortWatcher::new(&server).poll() == ProbedState::Running {
+                    return true;
+                }
+            }
+            false
+        });
+        ReturnWatcher { keep_going, thread }
+    }
+
+    /// Ends the watch, and returns whether the server was seen running. Does not wait for a probe
+    /// in progress.
+    pub(super) fn has_returned(self) -> bool {
+        let has_returned = self.thread.is_finished()
+            && self.thread.join().expect("the probe thread does not panic");
+        drop(self.keep_going);
+        has_returned
+    }
+}
+
+/// Tries every address of `HOST:PORT`. The port is gone only if each of them refuses, apart from
+/// those in a network that this machine is not on, such as IPv6.
+fn connect(address: &str) -> Result<TcpStream, ProbedState> {
+    let mut undecided: Vec<_> = address.to_socket_addrs().into_iter().flatten().collect();
+    let mut is_refused = false;
     for timeout in CONNECT_TIMEOUTS {
-        match TcpStream::connect_timeout(&address, timeout) {
-            // On the same machine, connecting to a closed port can result in a TCP self-connect.
-            Ok(stream) if stream.local_addr().ok() == stream.peer_addr().ok() => {
-                return Err(ProbedState::Gone);
+        for address in std::mem::take(&mut undecided) {
+            match TcpStream::connect_timeout(&address, timeout).map_err(|error| error.kind()) {
+                // On the same machine, connecting to a closed port can result in a TCP
+                // self-connect.
+                Ok(stream) if stream.local_addr().ok() == Some(address) => is_refused = true,
+                Ok(stream) => return Ok(stream),
+                Err(ErrorKind::ConnectionRefused) => is_refused = true,
+                Err(ErrorKind::NetworkUnreachable | ErrorKind::AddrNotAvailable) => {}
+                Err(_) => undecided.push(address),
             }
-            Ok(stream) => return Ok(stream),
-            Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
-                return Err(ProbedState::Gone);
-            }
-            Err(_) => {}
         }
     }
-    Err(ProbedState::Silent)
+    if is_refused && undecided.is_empty() {
+        Err(ProbedState::Gone)
+    } else {
+        Err(ProbedState::Silent)
+    }
 }
 
 // ---- Operator commands

@@ -13,7 +13,7 @@ use falconer_core::tree::path::CONFIG;
 use falconer_wire::jute::JuteReader;
 use falconer_wire::limits::HANDSHAKE_BYTES_MAX;
 use falconer_wire::members::{Member, Members};
-use falconer_wire::record::ConnectResponse;
+use falconer_wire::record::{ConnectRequest, ConnectResponse};
 use falconer_wire::request::opcode;
 use std::collections::{HashMap, HashSet};
 use std::io::{self, ErrorKind};
@@ -22,11 +22,13 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader, copy_bidirectional};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::time::{sleep, timeout};
 
 /// Connect timeout, after which the next old server is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time allowed for `takeover check`'s handshake with the old servers.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum number of proxied clients. Each uses two sockets.
 const CLIENTS_MAX: usize = 20_000;
 /// Delay after a failed accept, which usually means that file descriptors are exhausted.
@@ -84,6 +86,32 @@ impl Relay {
         (!unmet.is_empty()).then(|| {
             format!("the new servers do not proxy clients before the switch, because {unmet}")
         })
+    }
+
+    /// Explains why no client gets through the open client port, if none does. The handshake asks
+    /// for a session that does not exist, so it changes nothing.
+    pub(super) fn blocked_because(&self) -> Option<String> {
+        let request = ConnectRequest {
+            protocol_version: 0,
+            last_zxid_seen: 0,
+            timeout_ms: 0,
+            session: 1,
+            password: &[0; 16],
+            read_only: Some(false),
+        };
+        let mut handshake = Vec::new();
+        request.encode(&mut handshake);
+        let probe = async { timeout(PROBE_TIMEOUT, self.open(None, &handshake)).await? };
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
+        let error = runtime.and_then(|runtime| runtime.block_on(probe)).err()?;
+        Some(format!(
+            "no client gets through new server {} ({error}): check the old servers' \
+             maxClientCnxns, and that the copy of their zoo.cfg has their client addresses, as in \
+             server.N=HOST:2888:3888;ADDRESS:2181",
+            self.config.server.id
+        ))
     }
 
     /// Returns the sessions that are proxied to the old leader. They stay connected until the old
@@ -174,8 +202,8 @@ impl Relay {
                 )
                 .await;
         }
-        let (id, mut server) = self.connect(address.ip()).await?;
-        server.write_all(&first).await?;
+        let opened = self.open(Some(&client), &first);
+        let (id, mut server) = timeout(handshake_timeout, opened).await??;
         if command.is_some() {
             return timeout(
                 handshake_timeout,
@@ -209,31 +237,56 @@ impl Relay {
             && (self.config.auth.required.is_empty() || PUBLIC_COMMANDS.contains(&&word))
     }
 
-    /// Connects to an old server on behalf of `client`.
-    async fn connect(&self, client: IpAddr) -> io::Result<(u16, TcpStream)> {
+    /// Sends a client's `first` message to one old server after another, until one begins to
+    /// respond. A server closes the connection if it serves no clients, or if this address has
+    /// reached its `maxClientCnxns`.
+    async fn open(&self, client: Option<&TcpStream>, first: &[u8]) -> io::Result<(u16, TcpStream)> {
+        let mut failures = Vec::new();
         for (id, address) in self.link.client_addresses() {
-            let Ok(Ok(server)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await else {
+            let Some(mut server) = connect(&address).await else {
+                failures.push(format!("cannot connect to {address}"));
                 continue;
             };
-            let own = server.local_addr()?.ip().to_canonical();
-            let client = client.to_canonical();
-            if let Some(network) = self.link.with_follower(|follower| {
-                follower
-                    .tree()
-                    .network_with_only(own, client)
-                    .map(str::to_owned)
-            }) {
-                tracing::warn!(
-                    %client,
-                    "not proxying a client: it would gain the permissions of the ACL entry \
-                     ip:{network}"
-                );
-                return Err(ErrorKind::PermissionDenied.into());
+            if let Some(client) = client {
+                self.check_ip_acls(client, &server)?;
             }
             server.set_nodelay(true)?;
-            return Ok((id, server));
+            if server.write_all(first).await.is_ok() && has_input(&server).await {
+                return Ok((id, server));
+            }
+            failures.push(format!("{address} closes the connection"));
+            // A client that has left may have moved its session, which this handshake would take
+            // back.
+            if let Some(client) = client
+                && timeout(Duration::ZERO, has_input(client)).await == Ok(false)
+            {
+                break;
+            }
         }
-        Err(ErrorKind::NotConnected.into())
+        if failures.is_empty() {
+            failures.push("it is not following the old leader".into());
+        }
+        Err(io::Error::other(failures.join(", ")))
+    }
+
+    /// Fails if the old server would grant the proxy's address more than the client's.
+    fn check_ip_acls(&self, client: &TcpStream, server: &TcpStream) -> io::Result<()> {
+        let own = server.local_addr()?.ip().to_canonical();
+        let client = client.peer_addr()?.ip().to_canonical();
+        let network = self.link.with_follower(|follower| {
+            follower
+                .tree()
+                .network_with_only(own, client)
+                .map(str::to_owned)
+        });
+        let Some(network) = network else {
+            return Ok(());
+        };
+        tracing::warn!(
+            %client,
+            "not proxying a client: it would gain the permissions of the ACL entry ip:{network}"
+        );
+        Err(ErrorKind::PermissionDenied.into())
     }
 
     async fn forward_requests(
@@ -328,6 +381,22 @@ pub(super) async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
         }
         sleep(ACCEPT_PAUSE).await;
     }
+}
+
+/// Connects to the first address of `HOST:PORT` that accepts.
+async fn connect(address: &str) -> Option<TcpStream> {
+    let resolved = timeout(CONNECT_TIMEOUT, lookup_host(address)).await;
+    for address in resolved.ok()?.ok()? {
+        if let Ok(Ok(stream)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+            return Some(stream);
+        }
+    }
+    None
+}
+
+/// Waits for a byte without consuming it. Returns false if the connection ends first.
+async fn has_input(stream: &TcpStream) -> bool {
+    stream.peek(&mut [0]).await.is_ok_and(|len| len > 0)
 }
 
 fn is_command(word: &[u8; 4]) -> bool {

@@ -1,7 +1,7 @@
 //! Compares the settings that clients can observe between the old ensemble's zoo.cfg and a new
 //! server's configuration.
 
-use super::old::{OldEnsemble, OldZooCfg};
+use super::old::{OldEnsemble, OldZooCfg, is_loopback};
 use falconer_auth::digest::DigestAlgorithm;
 use falconer_auth::tls::ClientAuth;
 use falconer_config::{SETTINGS, Settings};
@@ -457,18 +457,12 @@ impl Comparison<'_> {
                 "different clients would be admitted",
             );
         }
-        let is_local = |host: &str| {
-            host == "localhost"
-                || host
-                    .parse::<std::net::IpAddr>()
-                    .is_ok_and(|address| address.is_loopback())
-        };
         if client.address.is_loopback()
             && !ensemble
                 .members
                 .servers()
                 .iter()
-                .all(|server| is_local(&server.host))
+                .all(|server| is_loopback(&server.host))
         {
             self.warn_if(
                 true,

@@ -6,7 +6,9 @@
 
 use super::new::{NewEnsemble, NewEnsembleArgs, Responses, is_served, status_command};
 use super::plan::{SwitchPlan, plan};
-use super::process::{OperatorCommand, POLL_INTERVAL, PortWatcher, ProbedState, probe_all};
+use super::process::{
+    OperatorCommand, POLL_INTERVAL, PortWatcher, ProbedState, ReturnWatcher, probe_all,
+};
 use super::report::SwitchReport;
 use super::{
     CONTROL_TIMEOUT, ControlRequest, TakeoverFailure, cannot_roll_back_message, failed, server_name,
@@ -76,6 +78,7 @@ impl SwitchArgs {
             id,
             report: SwitchReport::begin(),
             stopping: Vec::new(),
+            stopped: Vec::new(),
             chain: 0,
         };
         let done = attempt.run();
@@ -99,6 +102,7 @@ struct SwitchAttempt<'a> {
     report: SwitchReport,
     /// Stop commands that may still be running, although their servers' ports have closed.
     stopping: Vec<(&'a Member, OperatorCommand)>,
+    stopped: Vec<(&'a Member, ReturnWatcher)>,
     /// Chain hash of the history that a majority has written.
     chain: u128,
 }
@@ -218,6 +222,7 @@ impl<'a> SwitchAttempt<'a> {
                 _ => thread::sleep(POLL_INTERVAL),
             }
         }
+        self.stopped.push((server, ReturnWatcher::start(server)));
         self.report.progress(&format!("{name} has stopped"));
         Ok(())
     }
@@ -246,6 +251,7 @@ impl<'a> SwitchAttempt<'a> {
     /// report.
     fn roll_back(&mut self, why: &str, stopped: &[u16]) -> TakeoverFailure {
         self.report.progress(why);
+        self.stopped.clear();
         let outcome = self.new.end(self.id);
         if let Err(error) = self.wait_for_stop_commands() {
             self.report.progress(&error);
@@ -359,8 +365,8 @@ impl<'a> SwitchAttempt<'a> {
     }
 
     fn barrier(&self) -> Result<(), String> {
-        let failure =
-            "the old leader stopped leading before the new servers had received everything";
+        let failure = "the old leader stopped leading before the new servers had received \
+                       everything, or it kept committing";
         self.mark(
             TakeoverMarker::Barrier,
             "the new servers have every committed transaction",
@@ -381,12 +387,20 @@ impl<'a> SwitchAttempt<'a> {
                 server_name(server)
             ));
         }
+        for (server, watcher) in std::mem::take(&mut self.stopped) {
+            if watcher.has_returned() {
+                return Err(format!(
+                    "{} ran again during the switch: disable whatever restarts it",
+                    server_name(server)
+                ));
+            }
+        }
         let success = "a majority of the new servers wrote the data to disk";
         let failure = "fewer than a majority of the new servers wrote the data to disk";
         self.chain = self
             .on_majority(
                 ControlRequest::Write { attempt: self.id },
-                WRITE_TIMEOUT,
+                WRITE_TIMEOUT + 2 * self.plan.tick,
                 success,
                 failure,
             )?

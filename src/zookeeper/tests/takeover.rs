@@ -694,3 +694,27 @@ fn a_checkpoint_ends_with_its_link_and_loses_no_transaction() {
         .unwrap();
     assert!(follower.tree().node(&path(1)).is_some());
 }
+
+#[test]
+fn a_commit_of_the_barrier_fails_the_attempt() {
+    let mut follower = following();
+    let proof = refusal(Zxid::new(1, 1), &TakeoverMarker::Proof.request(ATTEMPT));
+    commit(&mut follower, proof);
+    let write = creation(Zxid::new(1, 2), 1);
+    let barrier = refusal(Zxid::new(1, 3), &TakeoverMarker::Barrier.request(ATTEMPT));
+    for entry in [write.bytes, barrier.bytes] {
+        follower.take(ZkLeaderPacket::Proposal { entry }).unwrap();
+    }
+
+    // The stopped follower may have acknowledged an earlier proposal.
+    let late_commit = ZkLeaderPacket::Commit { zxid: write.zxid };
+    assert_eq!(follower.take(late_commit), Ok(None));
+    assert!(follower.barrier().is_some());
+
+    assert_eq!(
+        follower.take(ZkLeaderPacket::Commit { zxid: barrier.zxid }),
+        Err(crate::ZkLinkError::StillCommitting)
+    );
+    assert_eq!(follower.barrier(), None);
+    assert!(follower.check_log(ATTEMPT).unwrap_err().contains("quorum"));
+}

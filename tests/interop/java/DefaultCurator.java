@@ -13,7 +13,8 @@ public final class DefaultCurator {
         CuratorFramework client = CuratorFrameworkFactory.newClient(arguments[0], new RetryUntilElapsed(20_000, 100));
         client.start();
         String path = client.create().withMode(CreateMode.EPHEMERAL_SEQUENTIAL).forPath("/curator-");
-        while (client.getCurrentConfig().getAllMembers().isEmpty()) {
+        // After an export, ZooKeeper's first leader lists no servers.
+        while (client.getConfig().forEnsemble().length > 0 && client.getCurrentConfig().getAllMembers().isEmpty()) {
             Thread.sleep(10);
         }
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in));

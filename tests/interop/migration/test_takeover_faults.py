@@ -12,8 +12,7 @@ import statistics
 import subprocess
 import threading
 import time
-from contextlib import ExitStack, contextmanager
-from pathlib import Path
+from contextlib import ExitStack
 
 import everything
 import pytest
@@ -24,8 +23,8 @@ import wire
 from bit_flips import VALUE, create_victim, flip, read, wait_for_repair
 from old_leader import held_leader
 from sessions import end, kazoo_client
-from takeover import NEW, OLD, QUICK_JVM, Takeover, export_tree
-from takeover_steps import crash_everything_before, ensembles, serve, switch
+from takeover import NEW, OLD, Takeover, export_tree
+from takeover_steps import crash_everything_before, curator, ensembles, serve, switch
 
 pytestmark = [
     pytest.mark.also_in(part="takeovers"),
@@ -36,27 +35,6 @@ pytestmark = [
 # From Debian's source package, which `.ci/install c-client` unpacks.
 ZK_SERVER_SH = servers.ROOT / "target" / "c-client" / "bin" / "zkServer.sh"
 NODES = int(os.environ.get("TAKEOVER_NODES", "1000000"))
-
-
-@contextmanager
-def curator(hosts):
-    """Yields a function that makes a default Curator client write, and returns its session id."""
-    source = Path(__file__).parents[1] / "java" / "DefaultCurator.java"
-    command = ["java", *QUICK_JVM, "-XX:+UseSerialGC", "-cp", f"{servers.CLASSPATH}/*", source, hosts]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
-
-        def session():
-            print(file=client.stdin, flush=True)
-            line = next(line for line in client.stdout if line.startswith(("0x", "failed")))
-            assert line.startswith("0x"), line
-            return line.strip()
-
-        try:
-            yield session
-            client.stdin.close()
-            client.wait(timeout=30)
-        finally:
-            client.kill()
 
 
 def apache_stop_command(takeover):

@@ -6,10 +6,11 @@ import subprocess
 import threading
 import time
 from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
 
 import servers
 from old_leader import held_leader
-from takeover import Takeover
+from takeover import QUICK_JVM, Takeover
 
 
 @contextmanager
@@ -26,6 +27,27 @@ def switch(takeover, *arguments, timeout_s=60):
     code, out, errors = takeover.switch(*arguments, timeout_s=timeout_s)
     assert code == 0, out + errors + takeover.new.logs()
     return out
+
+
+@contextmanager
+def curator(hosts):
+    """Yields a function that makes a default Curator client write, and returns its session id."""
+    source = Path(__file__).parents[1] / "java" / "DefaultCurator.java"
+    command = ["java", *QUICK_JVM, "-XX:+UseSerialGC", "-cp", f"{servers.CLASSPATH}/*", source, hosts]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
+
+        def session():
+            print(file=client.stdin, flush=True)
+            line = next(line for line in client.stdout if line.startswith(("0x", "failed")))
+            assert line.startswith("0x"), line
+            return line.strip()
+
+        try:
+            yield session
+            client.stdin.close()
+            client.wait(timeout=30)
+        finally:
+            client.kill()
 
 
 def serve(server):
