@@ -434,7 +434,8 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
     .map_err(|error| PlanError::Refused(format!("cannot write {file}: {error}")))?;
     match tuning.winner() {
         Some(_) => print_line(format_args!(
-            "\nWrote {file}. Use it with `falconer serve --profile {file}`."
+            "\nWrote {file}. Use it with `falconer serve --profile {}`.",
+            falconer_wire::shell::quote(&file)
         )),
         None => print_line(format_args!("\nWrote {file}, which changes no setting.")),
     }

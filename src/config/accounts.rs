@@ -145,7 +145,7 @@ fn builtin_property(name: &str) -> Option<String> {
 fn exposure(file: &Path) -> String {
     format!(
         "is accessible to all users; run `chmod o= {}`",
-        file.display()
+        falconer_wire::shell::quote(file.display())
     )
 }
 

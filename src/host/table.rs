@@ -1,5 +1,7 @@
 //! Text tables with aligned columns.
 
+use crate::escape::Escaped;
+
 /// Formats rows as lines, with two spaces between columns.
 pub fn aligned(rows: &[Vec<String>]) -> Vec<String> {
     let widths = column_widths(rows);
@@ -10,10 +12,12 @@ pub fn aligned(rows: &[Vec<String>]) -> Vec<String> {
 
 /// Formats a Markdown table. The first row is the header.
 pub fn markdown_table(rows: &[Vec<String>]) -> String {
+    let escape_row = |row: &Vec<String>| row.iter().map(|cell| markdown_cell(cell)).collect();
+    let rows: Vec<Vec<String>> = rows.iter().map(escape_row).collect();
     let Some((header, body)) = rows.split_first() else {
         return String::new();
     };
-    let widths: Vec<usize> = column_widths(rows)
+    let widths: Vec<usize> = column_widths(&rows)
         .into_iter()
         .take(header.len())
         .map(|width| width.max(3))
@@ -26,6 +30,12 @@ pub fn markdown_table(rows: &[Vec<String>]) -> String {
         rule.join("|"),
         body.iter().map(line).collect::<String>()
     )
+}
+
+/// Keeps text from ending its cell or its row.
+fn markdown_cell(text: &str) -> String {
+    let line = Escaped(text).to_string();
+    line.replace("\\|", "\\\\|").replace('|', "\\|")
 }
 
 fn column_widths(rows: &[Vec<String>]) -> Vec<usize> {

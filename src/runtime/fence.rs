@@ -79,7 +79,7 @@ fn exit(disk: &FileDisk) -> ! {
          has replaced this ensemble, so this server must not serve its data. To join the new \
          ensemble, run `mkdir {}` and start the server. To keep this ensemble instead, stop the \
          new one and delete {}",
-        disk.path("damaged"),
+        falconer_wire::shell::quote(disk.path("damaged")),
         disk.path(FILE)
     ));
     std::process::exit(EXIT_CORRUPT.into())

@@ -25,6 +25,7 @@ pub mod raw_batch;
 pub mod record;
 pub mod request;
 pub mod response;
+pub mod shell;
 pub mod text;
 pub mod txn;
 pub mod zxid;

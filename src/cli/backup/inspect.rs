@@ -65,8 +65,9 @@ impl Inspect {
 fn inspect(file: &Path, after: Option<Zxid>, to: &mut ChangePrinter) -> Result<(), CliError> {
     if file.is_dir() {
         return Err(CliError::Usage(format!(
-            "{0} is a directory: name the files in it, as in {0}/log.*",
-            file.display()
+            "{0} is a directory: name the files in it, as in {1}/log.*",
+            file.display(),
+            falconer_wire::shell::quote(file.display())
         )));
     }
     let unreadable =

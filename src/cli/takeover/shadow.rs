@@ -62,7 +62,7 @@ impl ShadowArgs {
         if let Some(done) = new.done(&new.survey()).filter(|_| !is_sealed) {
             return Err(failed(format!(
                 "{done}. Run `falconer serve {}` on this machine",
-                self.config.display()
+                falconer_wire::shell::quote(self.config.display())
             )));
         }
         old.resolve_wildcards();
@@ -189,7 +189,7 @@ impl ShadowArgs {
                 error.to_string()
                     + &format!(
                         ". Fix this and run `falconer serve {}`",
-                        self.config.display()
+                        falconer_wire::shell::quote(self.config.display())
                     ),
             );
             std::process::exit(error.exit_code().into());

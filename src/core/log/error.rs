@@ -6,6 +6,7 @@ use super::segment::{SLOTS_AT_FORMAT, file_name};
 use super::snapshot::SnapshotFileError;
 use super::superblock::SuperblockError;
 use falconer_wire::batch::BatchError;
+use falconer_wire::shell::quote;
 use falconer_wire::zxid::Zxid;
 
 /// The reason why the data directory cannot be used. Nothing has been modified.
@@ -109,7 +110,10 @@ impl std::fmt::Display for LogCorruption {
             .rsplit_once('/')
             .map(|(parent, _)| parent)
             .filter(|parent| parent != directory);
-        let log_dir = log_dir.map_or(String::new(), |log_dir| format!(" --log-dir {log_dir}"));
+        let log_dir = log_dir.map_or(String::new(), |log_dir| {
+            format!(" --log-dir {}", quote(log_dir))
+        });
+        let directory = quote(directory);
         write!(
             f,
             "`falconer recover --data-dir {directory}{log_dir} --show` reports the data that would \
