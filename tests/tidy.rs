@@ -63,6 +63,7 @@ const UNSAFE_ALLOWED: &[&str] = &[
     "src/runtime/os/sys.rs",
     "src/host/process.rs",
     "src/auth/gssapi.rs",
+    "src/cli/recipes/sys.rs",
 ];
 
 fn sources(dir: &Path, found: &mut Vec<PathBuf>) {

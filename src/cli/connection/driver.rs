@@ -2,11 +2,12 @@
 //! receives replies, sends pings, and resumes the session on another server when the connection
 //! breaks.
 
-use super::{OwnedReply, SessionEvent};
+use super::{ClientConnection, OwnedReply, SessionEvent};
 use crate::error::CliError;
 use crate::path;
 use falconer_client::blocking::dial::{Dialer, RECONNECT_PAUSE, wait_until_ready};
 use falconer_client::{ClientReply, ClientStream, Incoming, SessionMachine};
+use falconer_host::duration::boot_time;
 use falconer_wire::request::Request;
 use rustix::event::PollFlags;
 use std::io::ErrorKind;
@@ -78,6 +79,18 @@ impl DriverState {
     }
 }
 
+/// The session's clock. It runs while this machine sleeps, because the server's does.
+fn now_ns() -> u64 {
+    boot_time().as_nanos() as u64
+}
+
+impl ClientConnection {
+    /// Returns the earliest [`boot_time`] at which the server may expire the session.
+    pub(crate) fn earliest_expiry(&self) -> Duration {
+        Duration::from_nanos(self.driver.state().session.alive_until_ns())
+    }
+}
+
 impl SessionDriver {
     /// Opens a session and starts its reader thread. The requested session timeout is 1.5 times
     /// `request_timeout`.
@@ -87,10 +100,9 @@ impl SessionDriver {
         request_timeout: Duration,
         messages: Sender<ReaderMessage>,
     ) -> Result<Arc<Self>, CliError> {
-        let epoch = Instant::now();
         let timeout_ms = request_timeout.as_millis() as u32 * 3 / 2;
         let (stream, session) = dialer.connect(
-            || SessionMachine::new(timeout_ms, epoch.elapsed().as_nanos() as u64),
+            || SessionMachine::new(timeout_ms, now_ns()),
             request_timeout,
         )?;
         let state = Mutex::new(DriverState {
@@ -105,7 +117,7 @@ impl SessionDriver {
             dialer,
             chroot: chroot.into(),
             request_timeout,
-            epoch,
+            epoch: Instant::now(),
             messages,
             state,
         });
@@ -118,10 +130,6 @@ impl SessionDriver {
 
     pub(super) fn state(&self) -> MutexGuard<'_, DriverState> {
         self.state.lock().expect("the session lock is not poisoned")
-    }
-
-    fn now_ns(&self) -> u64 {
-        self.epoch.elapsed().as_nanos() as u64
     }
 
     /// Strips the chroot from `full_path`.
@@ -143,7 +151,7 @@ impl SessionDriver {
         }
         let queue = |request| {
             let start = state.session.output().len();
-            state.session.send(request, call, self.now_ns());
+            state.session.send(request, call, now_ns());
             state.session.output().len() - start - size_of::<i32>()
         };
         let sizes = requests.iter().map(queue).collect();
@@ -233,7 +241,7 @@ impl SessionDriver {
                 return Err(CliError::Timeout(last_received.elapsed().as_secs()));
             }
             // Each call has its own timeout.
-            state.session.tick(self.now_ns(), u64::MAX)?;
+            state.session.tick(now_ns(), u64::MAX)?;
             state.flush();
             drop(state);
             if count < buffer.len() {
@@ -279,7 +287,7 @@ impl SessionDriver {
                 .saturating_duration_since(Instant::now())
                 .max(RECONNECT_PAUSE);
             match self.dialer.connect(
-                || self.state().session.successor(self.now_ns()),
+                || self.state().session.successor(now_ns()),
                 self.request_timeout.min(remaining),
             ) {
                 Ok(resumed) => return Some(resumed),

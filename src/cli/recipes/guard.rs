@@ -1,7 +1,9 @@
 //! Runs a program only while a session and its ephemeral nodes exist.
 
+use super::deadline::{Due, SessionDeadline};
 use super::process_tree::{ProcessTree, was_killed};
 use super::{ChildProgram, supervisor};
+use crate::Exit;
 use crate::connection::{ClientConnection, SessionEvent};
 use crate::error::CliError;
 use falconer_wire::code::Code;
@@ -9,17 +11,24 @@ use falconer_wire::request::Request;
 use signal_hook::consts::{SIGCHLD, SIGTERM};
 use std::io::{IsTerminal, Write};
 use std::process::Stdio;
+use std::time::Instant;
 
-/// While disconnected, the program gets SIGTERM 1/6 and SIGKILL 1/24 of the session timeout before
-/// the session can expire.
-const SIGTERM_MARGIN_DIVISOR: u32 = 6;
-const SIGKILL_MARGIN_DIVISOR: u32 = 24;
+/// The deadline is postponed this many times per session timeout.
+const RENEWALS_PER_TIMEOUT: u32 = 24;
+
+/// How a program ended that was covered by the session throughout.
+pub(crate) struct ProgramExit {
+    pub code: u8,
+    /// The last signal that this process has received and passed on to the program.
+    pub signal: Option<i32>,
+}
 
 struct ChildGuard<'n> {
     tree: ProcessTree,
     /// The ephemeral nodes that must exist, without the chroot.
     nodes: &'n [String],
-    disconnected: bool,
+    deadline: SessionDeadline,
+    forwarded: Option<i32>,
 }
 
 impl<const REQUIRED: bool> ChildProgram<REQUIRED> {
@@ -27,28 +36,35 @@ impl<const REQUIRED: bool> ChildProgram<REQUIRED> {
         !self.words.is_empty()
     }
 
-    /// Runs the program until it exits or one of `nodes` may be lost, and returns its exit code. If
-    /// `input` is given, the program reads it on standard input; otherwise it inherits this
-    /// process's standard input.
+    /// Runs the program until it exits or one of `nodes` may be lost. If `input` is given, the
+    /// program reads it on standard input; otherwise it inherits this process's standard input.
     pub(crate) fn run_while(
         &self,
         nodes: &[String],
         connection: &mut ClientConnection,
         environment: &[(&str, &str)],
         input: Option<&[u8]>,
-    ) -> Result<u8, CliError> {
+    ) -> Result<ProgramExit, CliError> {
+        let deadline = SessionDeadline::new(connection)?;
+        // This process may have been suspended since it acquired the nodes.
+        if deadline.due() > Due::Nothing {
+            return Err(CliError::Lost);
+        }
+
         // To read from a terminal, the program must stay in the foreground process group.
-        let mut command = supervisor::command(
-            &self.words,
-            input.is_some() || !std::io::stdin().is_terminal(),
-        );
+        let own_group = input.is_some() || !std::io::stdin().is_terminal();
+        let mut command =
+            supervisor::command_with_deadline(&self.words, own_group, deadline.timer())?;
         command.envs(environment.iter().copied());
         if input.is_some() {
             command.stdin(Stdio::piped());
         }
         let (tree, stdin) = match ProcessTree::spawn(&mut command) {
             Ok(started) => started,
-            Err(error) => return Ok(supervisor::not_started(&self.words[0], &error)),
+            Err(error) => {
+                let code = supervisor::not_started(&self.words[0], &error);
+                return Ok(ProgramExit { code, signal: None });
+            }
         };
         if let (Some(input), Some(mut stdin)) = (input.map(Vec::from), stdin) {
             // Write on a separate thread, since the program may read slowly or not at all.
@@ -59,43 +75,59 @@ impl<const REQUIRED: bool> ChildProgram<REQUIRED> {
         let mut guard = ChildGuard {
             tree,
             nodes,
-            disconnected: false,
+            deadline,
+            forwarded: None,
         };
         let exit_code = guard.wait(connection);
         if exit_code.is_none_or(was_killed) {
             guard.tree.kill();
         }
-        exit_code.ok_or(CliError::Lost)
+        Ok(ProgramExit {
+            code: exit_code.ok_or(CliError::Lost)?,
+            signal: guard.forwarded,
+        })
     }
 }
 
 impl ChildGuard<'_> {
     /// Returns the program's exit code, or `None` as soon as it must not run any longer.
     fn wait(&mut self, connection: &mut ClientConnection) -> Option<u8> {
-        let mut is_stopping = false;
+        let mut sent = Due::Nothing;
         // Sets the watches.
         self.owns_nodes(connection).then_some(())?;
         loop {
             if let Some(code) = self.tree.exit_code() {
-                return (!is_stopping).then_some(code);
+                let was_stopped = sent > Due::Nothing
+                    || (code == Exit::Unavailable as u8 && self.deadline.due() > Due::Nothing);
+                return (!was_stopped).then_some(code);
             }
-            let margin = connection.session_timeout()
-                / if is_stopping {
-                    SIGKILL_MARGIN_DIVISOR
-                } else {
-                    SIGTERM_MARGIN_DIVISOR
-                };
-            match connection
-                .next_event(self.disconnected.then(|| connection.alive_until() - margin))
-            {
-                None if is_stopping => return None,
-                None => {
-                    is_stopping = true;
+            let pause = (connection.session_timeout() / RENEWALS_PER_TIMEOUT)
+                .min(self.deadline.remaining_after(sent));
+            let event = connection.next_event(Some(Instant::now() + pause));
+
+            // A program that has ended by itself keeps its exit code, however late that is seen.
+            if self.tree.exit_code().is_some() {
+                if let Some(SessionEvent::Signal(number)) = event
+                    && number != SIGCHLD
+                {
+                    self.forwarded = Some(number);
+                }
+                continue;
+            }
+            match self.deadline.renew(connection).unwrap_or(Due::Kill) {
+                Due::Kill => return None,
+                Due::Terminate if sent == Due::Nothing => {
+                    sent = Due::Terminate;
                     self.tree.signal(SIGTERM);
                 }
-                Some(SessionEvent::Signal(SIGCHLD)) => {}
-                Some(SessionEvent::Signal(number)) => self.tree.signal(number),
-                Some(SessionEvent::Broken) => self.disconnected = true,
+                Due::Terminate | Due::Nothing => {}
+            }
+            match event {
+                None | Some(SessionEvent::Signal(SIGCHLD) | SessionEvent::Broken) => {}
+                Some(SessionEvent::Signal(number)) => {
+                    self.forwarded = Some(number);
+                    self.tree.signal(number);
+                }
                 Some(SessionEvent::Expired) => return None,
                 Some(SessionEvent::Resumed | SessionEvent::Watch { .. }) => {
                     self.owns_nodes(connection).then_some(())?
@@ -106,7 +138,7 @@ impl ChildGuard<'_> {
 
     /// Returns false if a node is known to be deleted or owned by another session. Also sets a
     /// watch on each.
-    fn owns_nodes(&mut self, connection: &mut ClientConnection) -> bool {
+    fn owns_nodes(&self, connection: &mut ClientConnection) -> bool {
         let requests: Vec<_> = self
             .nodes
             .iter()
@@ -116,7 +148,6 @@ impl ChildGuard<'_> {
             })
             .collect();
         let replies = connection.call_all(&requests);
-        self.disconnected = matches!(&replies, Err(error) if error.is_interruption());
         replies
             .iter()
             .flatten()

@@ -126,7 +126,7 @@ fn run(
     contender: &LockContender,
     connection: &mut ClientConnection,
 ) -> Result<u8, CliError> {
-    program.run_while(
+    let exit = program.run_while(
         &contender.nodes,
         connection,
         &[
@@ -134,5 +134,6 @@ fn run(
             ("FALCONER_NODE", &contender.nodes[0]),
         ],
         None,
-    )
+    )?;
+    Ok(exit.code)
 }

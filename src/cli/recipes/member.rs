@@ -47,12 +47,13 @@ impl HoldCommand for MemberArgs {
         while !retry_on_disconnect(connection, |connection| self.join(connection))? {
             wait_for_watch(connection, None)?;
         }
-        self.program.run_while(
+        let exit = self.program.run_while(
             std::slice::from_ref(path),
             connection,
             &[("FALCONER_NODE", path)],
             None,
-        )
+        )?;
+        Ok(exit.code)
     }
 }
 

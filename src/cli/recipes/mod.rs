@@ -4,15 +4,19 @@
 //! The child is stopped before another client can acquire the same resource. It is never restarted;
 //! that is up to the caller.
 
+mod backlog;
 mod checkpoint;
 mod contender;
+mod deadline;
 mod follow;
 mod guard;
 mod lock;
 mod member;
 mod process_tree;
 mod queue;
+mod reader;
 mod supervisor;
+mod sys;
 mod watch;
 
 pub use lock::{Elect, Lock};
@@ -23,10 +27,12 @@ pub use watch::WatchArgs;
 
 use crate::connection::{ClientConnection, ConnectOptions, SessionEvent};
 use crate::error::CliError;
+use crate::storage::private_files::is_ignored;
 use clap::Args;
 use falconer_runtime::logging::stderr_line;
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
 use std::process::ExitCode;
+use std::time::Instant;
 
 /// A command that chooses its own exit code, usually that of its child process.
 pub trait HoldCommand {
@@ -41,10 +47,20 @@ pub trait HoldCommand {
 /// Connects, runs the command and closes the session, which releases what it held immediately.
 fn hold_in_session(command: &(impl HoldCommand + ?Sized)) -> Result<u8, CliError> {
     let mut connection = command.to().open()?;
-    connection.take_signals(&[SIGCHLD, SIGHUP, SIGINT, SIGTERM])?;
+    connection.take_signals(&handled_signals())?;
     let done = command.hold(&mut connection);
     connection.close();
     done
+}
+
+/// Returns the signals that a command and its supervisor handle. Under `nohup`, SIGHUP stays ignored
+/// for them and for the program.
+fn handled_signals() -> Vec<i32> {
+    let mut signals = vec![SIGCHLD, SIGINT, SIGTERM];
+    if !is_ignored(SIGHUP) {
+        signals.push(SIGHUP);
+    }
+    signals
 }
 
 /// Runs the command, and reports its error.
@@ -95,6 +111,23 @@ fn wait_for_connection(connection: &mut ClientConnection) -> Result<(), CliError
         match connection.next_event(None) {
             Some(SessionEvent::Resumed) => return Ok(()),
             Some(SessionEvent::Expired) | None => return Err(CliError::Expired),
+            Some(SessionEvent::Signal(number)) if number != SIGCHLD => {
+                return Err(CliError::Signal(number));
+            }
+            Some(_) => {}
+        }
+    }
+}
+
+/// Discards the events up to `deadline`. Fails at a signal or at the end of the session.
+fn check_running_until(
+    connection: &mut ClientConnection,
+    deadline: Instant,
+) -> Result<(), CliError> {
+    loop {
+        match connection.next_event(Some(deadline)) {
+            None => return Ok(()),
+            Some(SessionEvent::Expired) => return Err(CliError::Expired),
             Some(SessionEvent::Signal(number)) if number != SIGCHLD => {
                 return Err(CliError::Signal(number));
             }

@@ -2,11 +2,11 @@
 //! processed. The node layout follows docs/recipes/queue.md, so applications can share a queue with
 //! this command.
 
+use super::backlog::Backlog;
 use super::contender::{children, wait_for_watch};
-use super::{ChildProgram, HoldCommand, retry_on_disconnect};
+use super::{ChildProgram, HoldCommand, check_running_until, reader, retry_on_disconnect};
 use crate::connection::{ClientConnection, ConnectOptions};
 use crate::error::CliError;
-use crate::output::{CommandOutput, NodeDataJson, NodeJson};
 use crate::path;
 use crate::subtree::default_acl::DefaultAcl;
 use crate::subtree::parents::create_parents_with;
@@ -14,7 +14,8 @@ use clap::{Args, Subcommand};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::request::{AclList, CreateRequest, Request};
-use std::io::Write;
+use std::collections::HashSet;
+use std::time::Instant;
 
 /// Add items to a work queue, or take and process them.
 #[derive(Args, Debug)]
@@ -52,6 +53,9 @@ struct QueuePut {
 /// The command reads the item on standard input. If the command fails or this machine goes down,
 /// the item stays in the queue for another consumer. A command may therefore receive an item that
 /// was already partly processed.
+///
+/// An item that is printed to a pipe is deleted once the reader has read it, and the next one is
+/// taken only then.
 #[derive(Args, Debug)]
 struct QueueTake {
     /// Path of the queue; created if missing.
@@ -79,9 +83,7 @@ impl HoldCommand for QueueArgs {
     fn hold(&self, connection: &mut ClientConnection) -> Result<u8, CliError> {
         match &self.action {
             QueueAction::Put(put) => put.run(connection),
-            QueueAction::Take(take) => {
-                take.run(connection, &mut CommandOutput::new(self.json, false))
-            }
+            QueueAction::Take(take) => take.run(connection, self.json),
         }
     }
 }
@@ -171,15 +173,12 @@ fn create<'a>(path: &'a str, data: &'a [u8], acl: AclList<'a>, mode: CreateMode)
 }
 
 impl QueueTake {
-    fn run(
-        &self,
-        connection: &mut ClientConnection,
-        out: &mut CommandOutput,
-    ) -> Result<u8, CliError> {
+    fn run(&self, connection: &mut ClientConnection, is_json: bool) -> Result<u8, CliError> {
         let acl = self.acl.list();
         let paths = QueuePaths::prepare(&self.path, acl, connection)?;
+        let mut backlog = Backlog::default();
         loop {
-            let claim = paths.claim_next(acl, connection)?;
+            let claim = paths.claim_next(&mut backlog, acl, connection)?;
             let reply = retry_on_disconnect(connection, |connection| {
                 connection.call(
                     &Request::GetData {
@@ -190,24 +189,49 @@ impl QueueTake {
                 )
             })?;
             let item = reply.reply().data_and_stat()?.0.unwrap_or_default();
-            let code = if self.program.is_given() {
-                self.program.run_while(
+
+            // On failure, the claim is deleted with the session and another consumer gets the item.
+            let mut signal = None;
+            if self.program.is_given() {
+                let exit = self.program.run_while(
                     std::slice::from_ref(&claim.node),
                     connection,
                     &[("FALCONER_ITEM", &claim.item)],
                     Some(item),
-                )?
+                )?;
+                if exit.code != 0 {
+                    return Ok(exit.code);
+                }
+                signal = exit.signal;
             } else {
-                claim.print(item, out)?;
-                0
-            };
-            // On failure, the claim is deleted with the session and another consumer gets the item.
-            if code == 0 {
-                claim.finish(connection)?;
+                self.print(&claim, item, is_json, connection)?;
             }
-            if code != 0 || !self.follow {
-                return Ok(code);
+            claim.finish(connection)?;
+
+            if !self.follow {
+                return Ok(0);
             }
+            // The program has finished its item in spite of the signal.
+            if let Some(number) = signal {
+                return Err(CliError::Signal(number));
+            }
+        }
+    }
+
+    fn print(
+        &self,
+        claim: &QueueClaim,
+        item: &[u8],
+        is_json: bool,
+        connection: &mut ClientConnection,
+    ) -> Result<(), CliError> {
+        match reader::hand_over(&claim.item, item, is_json, connection) {
+            // A closed pipe is the usual end of `--follow`. Otherwise success means one item taken.
+            Err(error) if error.is_closed_pipe() && !self.follow => Err(CliError::Failed(format!(
+                "the output was closed before {} was read; the item stays in the queue",
+                claim.item
+            ))),
+            done => done,
         }
     }
 }
@@ -223,30 +247,51 @@ impl QueuePaths {
     /// Claims the oldest unclaimed item, waiting for one if necessary.
     fn claim_next(
         &self,
+        backlog: &mut Backlog,
         acl: AclList<'_>,
         connection: &mut ClientConnection,
     ) -> Result<QueueClaim, CliError> {
+        check_running_until(connection, Instant::now())?;
+        if let Some(claim) = self.claim_known(backlog, acl, connection)? {
+            return Ok(claim);
+        }
         loop {
-            // Listing also sets the watches, so any later change ends the wait below.
-            let mut items = retry_on_disconnect(connection, |connection| {
+            // The listings also set the watches, so any later change ends the wait below.
+            *backlog = Backlog::of(retry_on_disconnect(connection, |connection| {
                 children(connection, &self.items, true)
-            })?;
-            let claims = retry_on_disconnect(connection, |connection| {
-                children(connection, &self.claims, true)
-            })?;
-            items.sort_unstable();
-            for item in items.iter().filter(|item| !claims.contains(item)) {
-                let claim = QueueClaim {
-                    item: path::child(&self.items, item),
-                    node: path::child(&self.claims, item),
-                };
-                if retry_on_disconnect(connection, |connection| claim.try_acquire(acl, connection))?
-                {
-                    return Ok(claim);
-                }
+            })?);
+            if let Some(claim) = self.claim_known(backlog, acl, connection)? {
+                return Ok(claim);
             }
             wait_for_watch(connection, None)?;
+            // The next listing covers the events that have piled up, and a signal may be behind them.
+            check_running_until(connection, Instant::now())?;
         }
+    }
+
+    /// Claims the oldest unclaimed item of `backlog`, if there is one.
+    fn claim_known(
+        &self,
+        backlog: &mut Backlog,
+        acl: AclList<'_>,
+        connection: &mut ClientConnection,
+    ) -> Result<Option<QueueClaim>, CliError> {
+        let mut claims = HashSet::from_iter(retry_on_disconnect(connection, |connection| {
+            children(connection, &self.claims, true)
+        })?);
+        while let Some(name) = retry_on_disconnect(connection, |connection| {
+            backlog.oldest_unclaimed(&self.items, &claims, connection)
+        })? {
+            let claim = QueueClaim {
+                item: path::child(&self.items, &name),
+                node: path::child(&self.claims, &name),
+            };
+            if retry_on_disconnect(connection, |connection| claim.try_acquire(acl, connection))? {
+                return Ok(Some(claim));
+            }
+            claims.insert(name);
+        }
+        Ok(None)
     }
 }
 
@@ -284,19 +329,6 @@ impl QueueClaim {
                 path: self.item.clone(),
             }),
         }
-    }
-
-    fn print(&self, item: &[u8], out: &mut CommandOutput) -> Result<(), CliError> {
-        if out.json {
-            out.record(&NodeJson {
-                path: &self.item,
-                data: Some(NodeDataJson::of(Some(item))),
-                stat: None,
-            })?;
-        } else {
-            out.data_line(item)?;
-        }
-        Ok(out.flush()?)
     }
 
     /// Removes the item and the claim.

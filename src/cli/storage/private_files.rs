@@ -154,7 +154,7 @@ fn remove(path: &Path) {
 }
 
 /// Returns true if the process was started with `signal` ignored, as under `nohup`.
-fn is_ignored(signal: i32) -> bool {
+pub(crate) fn is_ignored(signal: i32) -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status
         .lines()
