@@ -3,12 +3,18 @@
 import os
 import re
 import shutil
+import signal
 import subprocess
 
 import pytest
+import servers
 import tiers
-from copies import Follower, falconer, start, with_admin_port
+import wire
+from copies import Follower, falconer, start, with_admin_port, write
 from off_site import TOOLS, UPLOAD
+
+# Debian 12 has rclone 1.60, which overwrites files in place.
+DEBIAN_PATH = "/usr/bin:/bin"
 
 pytestmark = [
     pytest.mark.falconer_only("ZooKeeper has no continuous backup"),
@@ -138,3 +144,38 @@ def test_an_interrupted_upload_after_a_long_outage_leaves_a_reported_gap(uploade
 def test_a_remote_that_cannot_be_listed_fails_the_upload(uploaded):
     _, backup, _ = uploaded
     assert "unconfigured" in upload(backup, "unconfigured:bucket", code=1)
+
+
+@pytest.mark.parametrize("path", [DEBIAN_PATH, f"{TOOLS}:{DEBIAN_PATH}"], ids=["debian", "recent"])
+def test_an_interrupted_upload_leaves_the_earlier_copy(uploaded, path):
+    server, backup, remote = uploaded
+    before = contents(remote)
+    write(server, "/large", bytes(500_000))
+    back_up(server, backup, "/later")
+    (changes,) = remote.glob("*.changes")
+    environment = {"PATH": path, "HOME": str(backup.parent), "RCLONE_CONFIG": os.devnull, "RCLONE_BWLIMIT": "20k"}
+    with subprocess.Popen(["sh", UPLOAD, backup, remote], env=environment, start_new_session=True) as slow:
+        try:
+            wire.eventually(lambda: contents(remote) != before, within_s=60)
+        finally:
+            os.killpg(slow.pid, signal.SIGKILL)
+    assert changes.read_bytes() == before[changes.name]
+    falconer("verify", remote)
+
+    assert upload(backup, remote, PATH=path) == ""
+    assert contents(remote).items() >= contents(backup).items()
+
+
+def test_an_rclone_that_cannot_replace_a_remote_file_uploads_nothing(uploaded):
+    _, backup, remote = uploaded
+    before, port = contents(remote), servers.free_port()
+    serve = [f"{TOOLS}/rclone", "serve", "ftp", remote, "--addr", f"127.0.0.1:{port}", "--config", os.devnull]
+    ftp = {"RCLONE_FTP_HOST": "127.0.0.1", "RCLONE_FTP_PORT": str(port), "RCLONE_FTP_USER": "anonymous"}
+    ftp["RCLONE_FTP_PASS"] = subprocess.check_output([serve[0], "obscure", "any"], text=True).strip()
+    with subprocess.Popen(serve) as served:
+        try:
+            wire.eventually(lambda: subprocess.run([serve[0], "lsf", ":ftp:"], env=ftp, capture_output=True, check=False).returncode == 0)
+            assert "install rclone 1.63" in upload(backup, ":ftp:", code=1, PATH=DEBIAN_PATH, **ftp)
+        finally:
+            served.kill()
+    assert contents(remote) == before

@@ -105,17 +105,61 @@ choose_copy() {
     fi
 }
 
+# Uploads for an rclone that replaces each file atomically.
+upload_directly() {
+    rclone copy "$directory" "$copy" --include "$files" --check-first --order-by name --transfers 1 --local-no-check-updated
+    rclone copyto "$work/coverage.json" "${copy}coverage.json" --ignore-times
+}
+
+# Copies the file $1 to a temporary name, and renames it to $2. Without --no-check-dest, rclone would first delete the file of that name.
+replace_file() {
+    rclone copyto "$1" "$copy$2.$$.partial" --local-no-check-updated
+    rclone moveto "$copy$2.$$.partial" "$copy$2" --no-check-dest
+}
+
+# Uploads to a local directory for an rclone that overwrites files in place.
+upload_by_renaming() {
+    list "$copy" --include '/*.partial' --files-only >"$work/leftovers"
+    while read -r name <&3; do
+        rclone deletefile "$copy$name"
+    done 3<"$work/leftovers"
+
+    list_backup "$copy" "$work/theirs"
+    list_backup "$directory" "$work/ours"
+    # Files only grow, so one of the same size is up to date.
+    comm -13 "$work/theirs" "$work/ours" >"$work/changed"
+    while IFS=';' read -r name _ <&3; do
+        replace_file "$directory/$name" "$name"
+    done 3<"$work/changed"
+    replace_file "$work/coverage.json" coverage.json
+}
+
+# Sets `upload` to the function with which an interruption cannot truncate a file of the copy.
+choose_upload() {
+    rclone backend features "$remote" >"$work/features"
+    # The key PartialUploads appeared in rclone 1.63, together with uploads under a temporary name. An object store needs none.
+    if grep -q -e '"PartialUploads":' -e '"BucketBased": true' "$work/features"; then
+        upload=upload_directly
+    elif grep -q '"IsLocal": true' "$work/features"; then
+        upload=upload_by_renaming
+    else
+        echo "error: this rclone cannot replace a file on $remote atomically, so an interrupted upload would damage the copy." \
+            "Nothing was uploaded; install rclone 1.63 or later (https://rclone.org/install/)" >&2
+        exit 1
+    fi
+}
+
 if [ ! -e "$directory/coverage.json" ]; then
     echo "error: $directory has no coverage.json. Run this where \`falconer backup --follow\` writes, once it has saved a backup" >&2
     exit 1
 fi
 cp "$directory/coverage.json" "$work/"
+choose_upload
 choose_copy
 if [ "$copy" != "$remote" ]; then
     echo "warning: $remote held a backup that $directory does not continue. That backup is kept, and this one goes to $copy" >&2
 fi
-rclone copy "$directory" "$copy" --include "$files" --check-first --order-by name --transfers 1 --local-no-check-updated
-rclone copyto "$work/coverage.json" "${copy}coverage.json" --ignore-times
+"$upload"
 # Bases go first, because the transactions after a base can be in a file with an earlier name.
 sort -t . -k 2,2 -k 1,1 -o "$work/dropped" "$work/dropped"
 while read -r name <&3; do
