@@ -3,6 +3,7 @@
 //!
 //! Commands are never waited for, and their output goes to standard error.
 
+use crate::secrets::shown_command;
 use crate::stats::TICK_NS;
 use serde::{Deserialize, Serialize};
 use std::process::{Child, Command, Stdio};
@@ -75,7 +76,7 @@ impl<'a> ActionSchedule<'a> {
                 ));
             }
             let done = ActionResult {
-                command: action.command.clone(),
+                command: shown_command(&action.command),
                 at_s: elapsed.as_secs_f64(),
                 exit: None,
                 recovery_s: None,

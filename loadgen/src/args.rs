@@ -135,7 +135,7 @@ pub(crate) enum Command {
     Scale(ScaleArgs),
     /// Create many nodes in a two-level tree and keep them.
     Fill(FillOptions),
-    /// Delete the root node (--root) and everything below it.
+    /// Delete the root node (--root) and everything below it, unless the root has data.
     Clean {
         #[command(flatten)]
         target: TargetArgs,
@@ -395,7 +395,7 @@ pub(crate) struct TargetArgs {
     /// ACL of the test nodes, such as auth::cdrwa. Default: open to everyone.
     #[arg(long, env = "FALCONER_ACL", hide_env_values = true, value_parser = acl_text::encoded)]
     pub acl: Option<acl_text::EncodedAcl>,
-    /// Delete existing nodes below the root instead of failing.
+    /// Use a root that has data or children, and delete those children.
     #[arg(long)]
     pub force: bool,
     /// Requested session timeout, in ms.

@@ -3,6 +3,7 @@
 //!
 //! The command is terminated when the run ends. If it fails, so does the run.
 
+use crate::secrets::shown_command;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
@@ -40,7 +41,7 @@ impl BackgroundCommand {
             .stdout(Stdio::null());
         let child = shell
             .spawn()
-            .map_err(|error| format!("cannot start `{}`: {error}", self.command))?;
+            .map_err(|error| format!("cannot start `{}`: {error}", shown_command(&self.command)))?;
         Ok(RunningCommand {
             during: self,
             child,
@@ -55,7 +56,8 @@ impl RunningCommand<'_> {
             Ok(None) => Ok(()),
             _ => Err(format!(
                 "--during {}: `{}` failed",
-                self.during.side, self.during.command
+                self.during.side,
+                shown_command(&self.during.command)
             )),
         }
     }

@@ -288,20 +288,31 @@ impl ControlClient {
         }
     }
 
+    /// Like [`ControlClient::remove_tree`], but keeps the node itself.
+    pub(crate) fn remove_descendants(&mut self, path: &str) -> Result<u64, ControlError> {
+        let mut gone = 0;
+        self.remove_children(&[path.into()], &mut gone)?;
+        Ok(gone)
+    }
+
+    fn remove_children(&mut self, parents: &[String], gone: &mut u64) -> Result<(), ControlError> {
+        let lists = parents.iter().zip(self.children_of_each(parents)?);
+        let children: Vec<String> = lists
+            .flat_map(|(path, names)| {
+                names
+                    .into_iter()
+                    .flatten()
+                    .map(move |name| format!("{path}/{name}"))
+            })
+            .collect();
+        let inner = self.delete_batched(&children, gone)?;
+        self.remove_trees(&inner, gone)
+    }
+
     /// Handles many directories at once, because each round of deletes waits for the disk.
     fn remove_trees(&mut self, paths: &[String], gone: &mut u64) -> Result<(), ControlError> {
         for directories in paths.chunks(DIRECTORIES_AT_ONCE) {
-            let lists = directories.iter().zip(self.children_of_each(directories)?);
-            let children: Vec<String> = lists
-                .flat_map(|(path, names)| {
-                    names
-                        .into_iter()
-                        .flatten()
-                        .map(move |name| format!("{path}/{name}"))
-                })
-                .collect();
-            let inner = self.delete_batched(&children, gone)?;
-            self.remove_trees(&inner, gone)?;
+            self.remove_children(directories, gone)?;
             if let Some(path) = self.delete_each(directories, gone)?.pop() {
                 return Err(ControlError::Code {
                     action: "delete",

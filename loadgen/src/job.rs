@@ -44,9 +44,8 @@ pub(crate) fn serve(interrupted: &Arc<AtomicBool>) -> bool {
 }
 
 fn perform(interrupted: &Arc<AtomicBool>) -> Result<Report, Box<dyn Error>> {
-    let mut line = String::new();
-    io::stdin().read_line(&mut line)?;
-    let job: Job = serde_json::from_str(&line)
+    let line = crate::input::lines(io::stdin().lock()).next().transpose()?;
+    let job: Job = serde_json::from_slice(&line.unwrap_or_default())
         .ok()
         .filter(|job: &Job| job.version == VERSION)
         .ok_or_else(|| {
@@ -73,8 +72,7 @@ fn perform(interrupted: &Arc<AtomicBool>) -> Result<Report, Box<dyn Error>> {
     let (go, gone) = std::sync::mpsc::channel();
     let stop = interrupted.clone();
     thread::spawn(move || {
-        let _ = io::stdin()
-            .lines()
+        let _ = crate::input::lines(io::stdin().lock())
             .map_while(Result::ok)
             .try_for_each(|_| go.send(()));
         stop.store(true, Ordering::Relaxed);

@@ -31,6 +31,7 @@ mod gates;
 mod generators;
 mod help;
 mod import;
+mod input;
 mod job;
 mod knee;
 mod knob;
@@ -48,6 +49,7 @@ mod restart;
 mod results;
 mod run;
 mod scale;
+mod secrets;
 mod security;
 mod server;
 mod server_metrics;
@@ -174,7 +176,8 @@ fn write_man_pages(directory: &Path) -> Result<(), PlanError> {
 }
 
 fn read_report(path: &Path) -> Result<Report, PlanError> {
-    let text = std::fs::read_to_string(path).map_err(|error| unusable(path, &error))?;
+    let text =
+        input::read_text(path, input::REPORT_BYTES_MAX).map_err(|error| unusable(path, &error))?;
     serde_json::from_str(&text).map_err(|error| unusable(path, &error))
 }
 
@@ -500,7 +503,7 @@ fn fill(options: &args::FillOptions, interrupted: &AtomicBool) -> Result<Report,
 
 fn clean(target: &args::TargetArgs) -> Result<Report, PlanError> {
     let begin = Instant::now();
-    let gone = plan::remove_root(target)?;
+    let gone = plan::root::clean(target)?;
     Ok(Report::cleaned(
         format!("clean on {}", target.servers[0]),
         gone,

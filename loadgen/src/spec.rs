@@ -348,7 +348,7 @@ impl WorkloadSpec {
                 ..WorkloadSpec::default()
             }
         } else {
-            let text = std::fs::read_to_string(path)
+            let text = crate::input::read_text(path, crate::input::WORKLOAD_BYTES_MAX)
                 .map_err(|error| format!("cannot read {word}: {error}"))?;
             WorkloadSpec::parse(&text).map_err(|error| format!("{word}: {error}"))?
         };

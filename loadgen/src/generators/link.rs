@@ -7,7 +7,7 @@ use crate::plan::PlanError;
 use crate::report::Report;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, BufReader, Write};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -68,10 +68,9 @@ impl<'a> Links<'a> {
         file: Option<&Path>,
     ) -> Result<(), PlanError> {
         let command = format!("{} worker", template.replace("{host}", host));
+        let shown = crate::secrets::shown_command(&command);
         let failed = |error| {
-            PlanError::Refused(format!(
-                "generator {host}: cannot start `{command}`: {error}"
-            ))
+            PlanError::Refused(format!("generator {host}: cannot start `{shown}`: {error}"))
         };
         let file = file.map(File::open).transpose().map_err(failed)?;
         job.file_bytes = file
@@ -98,7 +97,7 @@ impl<'a> Links<'a> {
         thread::spawn(move || feed(stdin, &job, file, &go));
         thread::spawn(move || {
             // Login scripts may print other lines.
-            let lines = BufReader::new(stdout).split(b'\n').map_while(Result::ok);
+            let lines = crate::input::lines(BufReader::new(stdout)).map_while(Result::ok);
             lines
                 .filter_map(|line| serde_json::from_slice(&line).ok())
                 .map(Some)
@@ -107,7 +106,7 @@ impl<'a> Links<'a> {
         });
         self.links.push(Link {
             host: host.into(),
-            command,
+            command: shown,
             child,
             input: Some(input),
             heard: Instant::now(),

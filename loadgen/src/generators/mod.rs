@@ -15,7 +15,7 @@ mod link;
 use crate::actions::{ActionSchedule, compute_recovery_times};
 use crate::coordinator::{RunError, RunStep};
 use crate::pace::Speed;
-use crate::plan::{PlanError, RunPlan, prepare, remove_root};
+use crate::plan::{PlanError, RunPlan, root};
 use crate::report::{self, Report, RunEnvironment};
 use link::Links;
 use serde::{Deserialize, Serialize};
@@ -91,12 +91,12 @@ pub(crate) fn run(
     header: RunEnvironment,
     interrupted: &AtomicBool,
 ) -> Result<Report, PlanError> {
-    prepare(plan.target, &[])?;
+    let owner = root::prepare(plan.target, &[])?;
     let result = measure(name, plan, header, interrupted);
     let cleanup = if plan.load.keep {
         Ok(0)
     } else {
-        remove_root(&plan.survivors())
+        root::remove_test_nodes(&plan.survivors(), owner)
     };
     result.and_then(|report| cleanup.map(|_| report))
 }

@@ -107,7 +107,7 @@ pub(super) fn read(
 ) -> Result<u64, String> {
     let mut open = HashMap::<(i64, i64), Rows>::new();
     let mut latest_us = 0;
-    for (line, number) in input.split(b'\n').zip(1u64..) {
+    for (line, number) in crate::input::lines(input).zip(1u64..) {
         let invalid = |why: &dyn std::fmt::Display| {
             format!("line {number} is not a complete row of system.zookeeper_log: {why}")
         };

@@ -51,6 +51,9 @@ pub(super) fn read(
             return Err(truncated());
         };
         let length = usize::try_from(length).map_err(|_| damaged())?;
+        if length as u64 > crate::input::RECORD_BYTES_MAX {
+            return Err(damaged());
+        }
         let entry = take(length + 1)?;
         let exchange = match entry.split_at_checked(length) {
             Some((payload, b"B")) if i64::from(simd_adler32::adler32(&payload)) == checksum => {

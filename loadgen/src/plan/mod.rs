@@ -3,6 +3,7 @@
 //! All test nodes are under one root node, which must be empty unless `--force` is given.
 
 mod replay;
+pub(crate) mod root;
 
 use crate::acl::EncodedAcl;
 use crate::actions::{Action, compute_recovery_times};
@@ -113,33 +114,6 @@ fn connect(target: &TargetArgs) -> Result<ControlClient, ControlError> {
         &target.security,
         target.reply_timeout_ms,
     )
-}
-
-/// Ensures that the root exists and is empty, then creates `directories`.
-pub(crate) fn prepare(target: &TargetArgs, directories: &[String]) -> Result<(), PlanError> {
-    let mut control = connect(target)?;
-    let root = target.root.as_str();
-    match control.children(root)? {
-        Some(children) if !children.is_empty() && !target.force => {
-            return Err(PlanError::NotEmpty {
-                root: root.into(),
-                children: children.len(),
-            });
-        }
-        Some(_) => drop(control.remove_tree(root)?),
-        None => {}
-    }
-    control.create_path(root)?;
-    control.create_all(directories)?;
-    Ok(control.close()?)
-}
-
-/// Deletes the root recursively. Returns the number of nodes deleted.
-pub(crate) fn remove_root(target: &TargetArgs) -> Result<u64, PlanError> {
-    let mut control = connect(target)?;
-    let gone = control.remove_tree(&target.root)?;
-    control.close()?;
-    Ok(gone)
 }
 
 /// Returns the path that `write` generates for each number.
@@ -335,11 +309,11 @@ impl<'a> RunPlan<'a> {
             self.spec.connections + self.spec.consumers + self.spec.idle_watchers + copies,
             self.load.threads,
         )?;
-        prepare(self.target, &self.directories())?;
+        let owner = root::prepare(self.target, &self.directories())?;
         let result = self.run_load(observer);
         if !self.load.keep {
             // A failed run reports its own error rather than a cleanup error.
-            let cleanup = remove_root(&self.survivors());
+            let cleanup = root::remove_test_nodes(&self.survivors(), owner);
             if result.is_ok() {
                 cleanup?;
             }
@@ -807,7 +781,7 @@ pub(crate) fn fill(
             |out, number| names.dir(out, number),
         ));
     }
-    prepare(&options.target, &parents)?;
+    root::prepare(&options.target, &parents)?;
     let worker = |part| {
         let settings = worker_settings(
             &options.target,

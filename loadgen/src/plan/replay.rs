@@ -1,9 +1,6 @@
 //! The run of a trace: builds a starting tree for each copy, and replays them once.
 
-use super::{
-    PlanError, RunObserver, RunPlan, RunResult, connect, partition, prepare, remove_root,
-    run_unmeasured,
-};
+use super::{PlanError, RunObserver, RunPlan, RunResult, connect, partition, run_unmeasured};
 use crate::arrivals::{RateStep, Schedule};
 use crate::coordinator::{PhaseEnd, Phases, RunError};
 use crate::pace::{Pace, Speed};
@@ -88,8 +85,7 @@ impl RunPlan<'_> {
                 &mut |_| {},
                 observer.interrupted,
             )?;
-            remove_root(self.target)?;
-            prepare(self.target, &[])?;
+            super::root::empty(self.target)?;
             warm_up = warm_up.saturating_sub(began.elapsed());
             if observer.interrupted.load(Ordering::Relaxed) {
                 return Err(RunError::Interrupted.into());

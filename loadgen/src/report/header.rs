@@ -3,6 +3,7 @@
 
 use crate::clock::now_ns;
 use crate::control::ControlClient;
+use crate::secrets::shown_command_line;
 use crate::security::Security;
 use crate::server::Server;
 use crate::server_metrics::four_letters;
@@ -90,7 +91,7 @@ impl RunEnvironment {
         };
         let memory = line(&read("/proc/meminfo"), "MemTotal");
         Ok(RunEnvironment {
-            command: without_passwords(std::env::args()),
+            command: shown_command_line(std::env::args()),
             generator: format!("falconer-loadgen {}", env!("CARGO_PKG_VERSION")),
             seed,
             servers: servers.iter().map(Server::to_string).collect(),
@@ -139,25 +140,6 @@ impl RunEnvironment {
     }
 }
 
-/// Returns the command line with passwords redacted.
-fn without_passwords(words: impl Iterator<Item = String>) -> String {
-    let mut shown = Vec::new();
-    let mut hides_next = false;
-    for word in words {
-        let option = word.split('=').next().unwrap_or_default();
-        let is_secret = matches!(option, "--sasl" | "--tls-password");
-        match (
-            std::mem::replace(&mut hides_next, is_secret && option == word),
-            is_secret && option != word,
-        ) {
-            (true, _) => shown.push("***".to_owned()),
-            (_, true) => shown.push(format!("{option}=***")),
-            _ => shown.push(word),
-        }
-    }
-    shown.join(" ")
-}
-
 fn round_trip_us(server: &Server, security: &Security) -> Option<f64> {
     let mut control = ControlClient::connect(server, security, RESPONSE_TIMEOUT_MS).ok()?;
     let mut times_ns = Vec::new();
@@ -190,16 +172,6 @@ fn version_and_mode(response: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn passwords_stay_out_of_reports() {
-        let line = "x read --sasl bob:secret --tls-password=secret --tls-password secret -c 5";
-        let shown = without_passwords(line.split(' ').map(Into::into));
-        assert_eq!(
-            shown,
-            "x read --sasl *** --tls-password=*** --tls-password *** -c 5"
-        );
-    }
 
     #[test]
     fn version_and_mode_are_found() {
