@@ -82,6 +82,7 @@ pub(crate) struct CommandOutput {
     pub(crate) zkcli: bool,
     /// Set by Ctrl-C; makes further writes fail.
     pub stop: Arc<AtomicBool>,
+    ignores_closed_pipe: bool,
 }
 
 impl Write for CommandOutput {
@@ -103,7 +104,8 @@ impl Write for CommandOutput {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()
+        let flushed = self.out.flush();
+        self.unless_ignored(flushed)
     }
 }
 
@@ -118,6 +120,22 @@ impl CommandOutput {
             shell,
             zkcli: false,
             stop: Arc::default(),
+            ignores_closed_pipe: false,
+        }
+    }
+
+    /// Discards the output once its reader has gone. A closed pipe otherwise ends the command with
+    /// exit code 0, which is wrong for one that still has work to do or a verdict to reach.
+    pub(crate) fn ignore_closed_pipe(&mut self) {
+        self.ignores_closed_pipe = true;
+    }
+
+    fn unless_ignored(&self, written: io::Result<()>) -> io::Result<()> {
+        match written {
+            Err(error) if self.ignores_closed_pipe && error.kind() == io::ErrorKind::BrokenPipe => {
+                Ok(())
+            }
+            written => written,
         }
     }
 
@@ -125,7 +143,8 @@ impl CommandOutput {
         if self.stop.load(Ordering::Relaxed) {
             return Err(io::Error::other("stopped"));
         }
-        self.out.write_all(bytes)
+        let written = self.out.write_all(bytes);
+        self.unless_ignored(written)
     }
 
     /// Writes text that consists of several lines.

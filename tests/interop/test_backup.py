@@ -468,7 +468,7 @@ def test_an_ensemble_begins_again_with_a_backup(folder):
             server.data_dir.rename(server.home / "old")
             server.data_dir.mkdir()
             shutil.copy(server.home / "old" / "myid", server.data_dir)
-            run("restore", folder / "b", server.config or server.write_config(server.settings))
+            run("restore", folder / "b", server.config or server.write_config(server.settings), "--every-server")
         ensemble.start()
         # The client comes back with its session, though it has seen later transactions than the backup holds.
         eventually(lambda: client.connected and client.get("/app")[0] == b"saved")

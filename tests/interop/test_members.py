@@ -257,7 +257,7 @@ def test_one_survivor_of_three_begins_a_new_ensemble(crew):
     for server in crew.members.values():
         server.kill()
     new = first.home / "new"
-    recover = [servers.BINARY, "recover", "--data-dir", first.data_dir, "--from-this-server", new]
+    recover = [servers.BINARY, "recover", "--data-dir", first.data_dir, "--from-this-server", new, "--no-supersede"]
     said = subprocess.run(recover, capture_output=True, text=True, timeout=30, check=True).stdout
     assert "contains all data of server 1" in said
     first.data_dir = new

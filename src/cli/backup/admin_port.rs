@@ -118,6 +118,11 @@ impl AdminPort {
         self.http.clone().or_else(|| variable("FALCONER_HTTP"))
     }
 
+    /// Returns true if `--http` or its variable names admin ports.
+    pub(super) fn is_named(&self) -> bool {
+        self.urls().is_some()
+    }
+
     /// Returns true if any source names a target. `server` is the value of `--server` or its
     /// variable, here and below.
     pub(super) fn names_target(&self, server: Option<&str>, access: &ClientSettings) -> bool {

@@ -18,6 +18,7 @@ use super::replay::{BackupReplay, BatchReader, ChangesFile};
 use super::{damaged, file_error};
 use crate::error::CliError;
 use falconer_runtime::logging::stderr_line;
+use falconer_wire::shell;
 use falconer_wire::zxid::Zxid;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -395,6 +396,16 @@ impl BackupArchive {
             .or_else(|| base.written_ms())
     }
 
+    /// For a replay that has applied no transaction with a time: returns the time of its base.
+    pub(super) fn base_time_ms(&self, replay: &BackupReplay) -> Option<i64> {
+        let applied = replay.state.applied();
+        self.start_ms(
+            self.bases
+                .iter()
+                .rfind(|base| base.position.zxid <= applied)?,
+        )
+    }
+
     /// Returns the latest time at which the state of `replay` is known to have been current.
     pub(super) fn end_ms(&self, replay: &BackupReplay) -> Option<i64> {
         self.coverage
@@ -417,7 +428,7 @@ impl BackupArchive {
     }
 
     fn missing(&self, moment: PointInTime, reason: String) -> CliError {
-        let path = self.path.display();
+        let path = shell::quote(self.path.display());
         CliError::Gone(match self.coverage {
             Some(_) => {
                 format!(

@@ -6,14 +6,16 @@
 //! cannot be named in a restore, but their zxids can.
 
 use super::file_error;
+use super::moment::unix_ms;
 use crate::error::CliError;
 use crate::storage::private_files;
 use falconer_runtime::logging::stderr_line;
 use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
 use std::fs;
-use std::io::{ErrorKind, Write};
+use std::io::{BufReader, ErrorKind, Write};
 use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 use xxhash_rust::xxh3::xxh3_64;
 
 const FILE: &str = "coverage.json";
@@ -89,7 +91,18 @@ impl Coverage {
         }
     }
 
-    pub(super) fn write(&self, dir: &Path) -> Result<(), CliError> {
+    /// Returns the server's time in the file less the modification time of the file.
+    pub(super) fn clock_offset_ms(dir: &Path) -> Option<i64> {
+        // Both come from one open file, because the backup replaces it every second.
+        let file = fs::File::open(dir.join(FILE)).ok()?;
+        let written_ms = unix_ms(file.metadata().ok()?.modified().ok()?);
+        let stored: CoverageFile = serde_json::from_reader(BufReader::new(file)).ok()?;
+        Some(stored.ranges.last()?.last.time_ms - written_ms)
+    }
+
+    /// `observed_ms` is this machine's time at the last observation. It becomes the modification
+    /// time, so that a long download does not pass for a difference between the clocks.
+    pub(super) fn write(&self, dir: &Path, observed_ms: i64) -> Result<(), CliError> {
         let file = CoverageFile {
             ranges: self.ranges.clone(),
             checksum: Some(checksum(&self.ranges)),
@@ -100,7 +113,12 @@ impl Coverage {
             .create(true)
             .truncate(true)
             .open(&next)
-            .and_then(|mut file| file.write_all(&json));
+            .and_then(|mut file| {
+                file.write_all(&json)?;
+                // Some network file systems refuse this, and the backup must go on there.
+                let _ = file.set_modified(UNIX_EPOCH + Duration::from_millis(observed_ms as u64));
+                Ok(())
+            });
         written
             .and_then(|()| fs::rename(&next, dir.join(FILE)))
             .map_err(file_error(&next))

@@ -4,13 +4,13 @@
 use super::archive::{BackupArchive, base_name, changes_name};
 use super::coverage::{Coverage, CoveredRange, Observation};
 use super::file_error;
-use super::held_dir::{HeldDirectory, LOCK, leads_to};
+use super::held_dir::{HeldDirectory, is_locked, leads_to};
 use super::http_client::{AdminServer, HttpClient};
 use super::metrics::BackupMetrics;
 use super::moment::now_ms;
 use super::replay::ChangesFile;
 use super::retention::Retention;
-use super::source::BackupSource;
+use super::source::{BackupSource, confirm_current};
 use super::take::{UNFINISHED, download, publish, sync_parent};
 use crate::error::CliError;
 use crate::output::CommandOutput;
@@ -21,9 +21,10 @@ use falconer_admin::status::ServerStatus;
 use falconer_runtime::logging::stderr_line;
 use falconer_wire::batch::LogPosition;
 use serde_json::json;
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io::{BufReader, Write};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -73,108 +74,40 @@ pub(super) fn run(
     out: CommandOutput,
 ) -> Result<(), CliError> {
     let stop = private_files::stop_flag()?;
-    let dir = HeldDirectory::lock(dir)?;
-    follow(&dir, &stop, http, reopen, options, out).map_err(|error| dir.reword_error(error))
+    let dir = Rc::new(HeldDirectory::lock(dir)?);
+    let mut backup = ContinuousBackup::start(dir.clone(), http, options, out)
+        .map_err(|error| dir.reword_error(error))?;
+    drop(dir);
+    backup
+        .follow(&stop, reopen, options)
+        .map_err(|error| backup.dir.reword_error(error))
 }
 
-fn follow(
-    dir: &HeldDirectory,
-    stop: &AtomicBool,
-    http: HttpClient,
-    mut reopen: impl FnMut() -> Option<Result<HttpClient, CliError>>,
-    options: &FollowOptions,
-    mut out: CommandOutput,
-) -> Result<(), CliError> {
-    let mut coverage = Coverage::read(dir.path());
-    let metrics = BackupMetrics::new(
-        coverage
-            .latest()
-            .map_or_else(now_ms, |latest| latest.time_ms),
-    );
-    options
-        .metrics_address
-        .iter()
-        .try_for_each(|address| metrics.clone().serve(address))?;
-    if !clean_up(dir.path())? {
-        coverage = Coverage::default();
-        coverage.start_range(
-            http.on_any_server(|server| save_base(dir, server, &server.status()?, None, &mut out))?
-                .1,
-        );
-    }
-    // Comes before any write, because the disk may be full.
-    let mut retention = Retention::new(options.keep);
-    retention.prune(dir, &mut coverage, &mut out)?;
-    let archive = BackupArchive::open(dir.path())?;
-    let source = BackupSource::new(http, archive.newest().cluster);
-    let changes = ChangesWriter::resume(dir, &archive)?;
-    let shown = dir.named().display();
-    let zxid = changes.end.zxid;
-    out.result(
-        &json!({ "directory": shown.to_string(), "followed_from_zxid": zxid.to_string() }),
-        format_args!(
-            "{shown}: following from zxid {zxid}; stop with Ctrl-C, the next start resumes"
-        ),
-    )?;
-    let mut backup = ContinuousBackup {
-        dir,
-        source,
-        changes,
-        coverage,
-        retention,
-        metrics,
-        out,
-        has_warned: false,
-    };
-    let mut failure = None;
-    while !stop.load(Ordering::Relaxed) {
-        match reopen() {
-            None => {}
-            Some(Ok(http)) => {
-                backup.source.http = http;
-                stderr_line!("reloaded the TLS files");
-            }
-            Some(Err(error)) => {
-                stderr_line!("cannot use the changed TLS files; keeping the previous ones: {error}")
-            }
-        }
-        match backup.step(options) {
-            Ok(()) if failure.take().is_some() => {
-                stderr_line!(
-                    "reconnected; the backup is complete up to zxid {}",
-                    backup.changes.end.zxid
-                )
-            }
-            Ok(()) => {}
-            Err(CliError::NoServer(why)) => {
-                if failure
-                    .is_none_or(|reported: Instant| reported.elapsed() >= FAILURE_REPORT_INTERVAL)
-                {
-                    failure = Some(Instant::now());
-                    stderr_line!(
-                        "no server can continue the backup: {}; retrying",
-                        dir.reword(&why)
-                    );
-                }
-            }
-            Err(error) => return Err(error),
-        }
-        let until = Instant::now() + POLL_INTERVAL;
-        while !stop.load(Ordering::Relaxed) && Instant::now() < until {
-            thread::sleep(STOP_CHECK_INTERVAL);
+/// Repeats the report of a lasting failure only now and then.
+#[derive(Default)]
+struct Outage {
+    reported: Option<Instant>,
+}
+
+impl Outage {
+    fn report(&mut self, message: std::fmt::Arguments<'_>) {
+        if self
+            .reported
+            .is_none_or(|at| at.elapsed() >= FAILURE_REPORT_INTERVAL)
+        {
+            self.reported = Some(Instant::now());
+            stderr_line!("{message}");
         }
     }
-    // Saves the transactions up to the signal, if a server responds in time.
-    match backup.poll() {
-        Err(CliError::NoServer(_) | CliError::Gone(_)) => Ok(()),
-        done => done,
+
+    /// Returns true if a failure had been reported.
+    fn end(&mut self) -> bool {
+        self.reported.take().is_some()
     }
 }
 
 /// Returns whether a running backup has recently extended `dir`.
 pub(super) fn is_growing(dir: &Path) -> bool {
-    let is_locked = File::open(dir.join(LOCK))
-        .is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)));
     // The coverage is not written during a long download.
     let is_active = |file: fs::DirEntry| {
         let age = file
@@ -187,7 +120,7 @@ pub(super) fn is_growing(dir: &Path) -> bool {
                 .extension()
                 .is_some_and(|extension| extension == UNFINISHED)
     };
-    is_locked && fs::read_dir(dir).is_ok_and(|files| files.flatten().any(is_active))
+    is_locked(dir) && fs::read_dir(dir).is_ok_and(|files| files.flatten().any(is_active))
 }
 
 /// Deletes the downloads of killed processes. Returns true if the directory holds a snapshot.
@@ -204,8 +137,8 @@ fn clean_up(dir: &Path) -> Result<bool, CliError> {
     Ok(has_base)
 }
 
-struct ContinuousBackup<'a> {
-    dir: &'a HeldDirectory,
+struct ContinuousBackup {
+    dir: Rc<HeldDirectory>,
     source: BackupSource,
     changes: ChangesWriter,
     coverage: Coverage,
@@ -214,13 +147,168 @@ struct ContinuousBackup<'a> {
     out: CommandOutput,
     /// True once a server that cannot confirm its state has been reported.
     has_warned: bool,
+    /// Lasts while the operator's path does not lead to `dir`.
+    displacement: Outage,
+    /// When a snapshot last failed to reach the directory that the path leads to instead.
+    failed_move: Option<Instant>,
 }
 
-impl ContinuousBackup<'_> {
+impl ContinuousBackup {
+    fn start(
+        dir: Rc<HeldDirectory>,
+        http: HttpClient,
+        options: &FollowOptions,
+        mut out: CommandOutput,
+    ) -> Result<ContinuousBackup, CliError> {
+        let mut coverage = Coverage::read(dir.path());
+        let metrics = BackupMetrics::new(
+            coverage
+                .latest()
+                .map_or_else(now_ms, |latest| latest.time_ms),
+        );
+        options
+            .metrics_address
+            .iter()
+            .try_for_each(|address| metrics.clone().serve(address))?;
+        if !clean_up(dir.path())? {
+            let (_, range) = http.on_any_server(|server| {
+                save_base(&dir, server, &server.status()?, None, &mut out)
+            })?;
+            coverage = Coverage::default();
+            coverage.start_range(range);
+        }
+        let mut source = BackupSource::new(http, BackupArchive::open(dir.path())?.newest().cluster);
+
+        // Comes before any write, because the disk may be full. The backup of another ensemble may be
+        // all that is left of it.
+        let mut retention = Retention::new(options.keep);
+        if source.is_own_backup() {
+            retention.prune(&dir, &mut coverage, &mut out)?;
+        }
+        let changes = ChangesWriter::resume(&dir, &BackupArchive::open(dir.path())?)?;
+        let shown = dir.named().display();
+        let zxid = changes.end.zxid;
+        out.result(
+            &json!({ "directory": shown.to_string(), "followed_from_zxid": zxid.to_string() }),
+            format_args!(
+                "{shown}: following from zxid {zxid}; stop with Ctrl-C, the next start resumes"
+            ),
+        )?;
+        Ok(ContinuousBackup {
+            dir,
+            source,
+            changes,
+            coverage,
+            retention,
+            metrics,
+            out,
+            has_warned: false,
+            displacement: Outage::default(),
+            failed_move: None,
+        })
+    }
+
+    fn follow(
+        &mut self,
+        stop: &AtomicBool,
+        mut reopen: impl FnMut() -> Option<Result<HttpClient, CliError>>,
+        options: &FollowOptions,
+    ) -> Result<(), CliError> {
+        let mut outage = Outage::default();
+        while !stop.load(Ordering::Relaxed) {
+            match reopen() {
+                None => {}
+                Some(Ok(http)) => {
+                    self.source.http = http;
+                    stderr_line!("reloaded the TLS files");
+                }
+                Some(Err(error)) => stderr_line!(
+                    "cannot use the changed TLS files; keeping the previous ones: {error}"
+                ),
+            }
+            match self.step(options) {
+                Ok(()) if outage.end() => stderr_line!(
+                    "reconnected; the backup is complete up to zxid {}",
+                    self.changes.end.zxid
+                ),
+                Ok(()) => {}
+                Err(CliError::NoServer(why)) => outage.report(format_args!(
+                    "no server can continue the backup: {}; retrying",
+                    self.dir.reword(&why)
+                )),
+                Err(error) => return Err(error),
+            }
+            let until = Instant::now() + POLL_INTERVAL;
+            while !stop.load(Ordering::Relaxed) && Instant::now() < until {
+                thread::sleep(STOP_CHECK_INTERVAL);
+            }
+        }
+        // Saves the transactions up to the signal, if a server responds in time.
+        match self.poll() {
+            Err(CliError::NoServer(_) | CliError::Gone(_)) => Ok(()),
+            done => done,
+        }
+    }
+
+    /// Moves on to the directory that the operator's path leads to, if that has changed. While that
+    /// is impossible, the backup continues where it is, and its lag grows.
+    fn follow_path(&mut self, options: &FollowOptions) {
+        if self.dir.is_displaced()
+            && let Err(error) = self.start_anew(options)
+        {
+            self.displacement.report(format_args!(
+                "{} no longer leads to the directory of this backup, and gets no new one: {error}. \
+                 The backup continues where it began, and counts as lagging; undo the move, mount \
+                 or link, or restart the backup",
+                self.dir.named().display()
+            ));
+            return;
+        }
+        self.displacement.end();
+    }
+
+    fn start_anew(&mut self, options: &FollowOptions) -> Result<(), CliError> {
+        // A volume that is too small would otherwise cost the servers one snapshot after another.
+        if self
+            .failed_move
+            .is_some_and(|at| at.elapsed() < FAILURE_REPORT_INTERVAL)
+        {
+            return Err(CliError::Failed("the last attempt has failed".into()));
+        }
+        let dir = self.dir.lock_successor()?;
+        // The old directory ends with every transaction up to the change.
+        if let Err(unreachable @ CliError::NoServer(_)) = self.poll() {
+            return Err(unreachable);
+        }
+        let cluster = Some(self.source.cluster());
+        let (changes, range) = self
+            .source
+            .download(self.changes.end, |server, status| {
+                save_base(&dir, server, status, cluster, &mut self.out)
+            })
+            .and_then(|(start, range)| Ok((ChangesWriter::create(dir.path(), start)?, range)))
+            .map_err(|error| dir.reword_error(error))
+            .inspect_err(|_| self.failed_move = Some(Instant::now()))?;
+        stderr_line!(
+            "{} no longer leads to the directory of this backup, so a new backup has started there \
+             at zxid {}; earlier states remain in the old directory",
+            dir.named().display(),
+            changes.end.zxid
+        );
+        self.dir = Rc::new(dir);
+        self.changes = changes;
+        self.coverage = Coverage::default();
+        self.coverage.start_range(range);
+        self.retention = Retention::new(options.keep);
+        Ok(())
+    }
+
     fn step(&mut self, options: &FollowOptions) -> Result<(), CliError> {
-        self.dir.check_path();
-        self.retention
-            .prune(self.dir, &mut self.coverage, &mut self.out)?;
+        self.follow_path(options);
+        if self.source.is_own_backup() {
+            self.retention
+                .prune(&self.dir, &mut self.coverage, &mut self.out)?;
+        }
 
         // Batches that are appended to a moved or deleted file would be missing from the backup.
         if !leads_to(&self.changes.path, &self.changes.file) {
@@ -228,7 +316,8 @@ impl ContinuousBackup<'_> {
                 "{} was moved, deleted or replaced; downloading its transactions again",
                 self.dir.shown(&self.changes.path).display()
             );
-            self.changes = ChangesWriter::resume(self.dir, &BackupArchive::open(self.dir.path())?)?;
+            self.changes =
+                ChangesWriter::resume(&self.dir, &BackupArchive::open(self.dir.path())?)?;
         }
 
         match self.poll() {
@@ -270,12 +359,16 @@ impl ContinuousBackup<'_> {
             zxid: self.changes.end.zxid,
             time_ms,
         });
-        self.coverage.write(self.dir.path())?;
-        self.metrics.set_complete(local_ms);
+        self.coverage.write(self.dir.path(), local_ms)?;
+        // A restore reads the operator's path, so only a backup that is found there counts.
+        if !self.dir.is_displaced() {
+            self.metrics.set_complete(local_ms);
+        }
         Ok(())
     }
 
     fn continue_after_gap(&mut self) -> Result<(), CliError> {
+        let local_ms = now_ms();
         let (position, range) = self.save_base()?;
         stderr_line!(
             "the servers have purged their log after zxid {}: continuing from a new snapshot at \
@@ -286,25 +379,14 @@ impl ContinuousBackup<'_> {
         self.metrics.count_gap();
         self.coverage.start_range(range);
         self.changes = ChangesWriter::create(self.dir.path(), position)?;
-        self.coverage.write(self.dir.path())
+        self.coverage.write(self.dir.path(), local_ms)
     }
 
     fn save_base(&mut self) -> Result<(LogPosition, CoveredRange), CliError> {
         let cluster = Some(self.source.cluster());
         self.source.download(self.changes.end, |server, status| {
-            save_base(self.dir, server, status, cluster, &mut self.out)
+            save_base(&self.dir, server, status, cluster, &mut self.out)
         })
-    }
-}
-
-/// Waits until the server has every transaction that was committed before this call. Returns false
-/// if its release cannot do that.
-fn confirm_current(server: &AdminServer<'_>) -> Result<bool, CliError> {
-    match server.get("/backup/changes?sync=true") {
-        Ok(_) => Ok(true),
-        // Other rejections also fail the download that follows.
-        Err(CliError::Failed(_)) => Ok(false),
-        Err(error) => Err(error),
     }
 }
 
@@ -317,7 +399,7 @@ fn save_base(
     out: &mut CommandOutput,
 ) -> Result<(LogPosition, CoveredRange), CliError> {
     confirm_current(server)?;
-    let (file, base, verified) = download(server, &dir.path().join("new"), false)?;
+    let (file, base, verified) = download(server, "/backup", &dir.path().join("new"), false)?;
     if cluster.is_some_and(|cluster| cluster != base.cluster) {
         return Err(CliError::NoServer(format!(
             "{} sent a snapshot of another ensemble",

@@ -4,14 +4,12 @@
 use super::file_error;
 use crate::error::CliError;
 use crate::storage::private_files;
-use falconer_runtime::logging::stderr_line;
-use std::cell::Cell;
 use std::fs::{File, TryLockError};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-pub(super) const LOCK: &str = "lock";
+const LOCK: &str = "lock";
 
 pub(super) struct HeldDirectory {
     /// The path that the operator has named.
@@ -19,7 +17,6 @@ pub(super) struct HeldDirectory {
     path: PathBuf,
     dir: File,
     _lock: File,
-    was_displaced: Cell<bool>,
 }
 
 impl HeldDirectory {
@@ -53,7 +50,6 @@ impl HeldDirectory {
             path,
             dir,
             _lock: lock,
-            was_displaced: Cell::new(false),
         })
     }
 
@@ -91,17 +87,42 @@ impl HeldDirectory {
         }
     }
 
-    /// Reports when the operator's path ceases to lead to this directory.
-    pub(super) fn check_path(&self) {
-        let is_displaced = !leads_to(&self.named, &self.dir);
-        if !self.was_displaced.replace(is_displaced) && is_displaced {
-            stderr_line!(
-                "{} no longer leads to the directory of this backup, which continues where it \
-                 began; undo the move, mount or link, or restart the backup",
-                self.named.display()
-            );
+    /// Returns whether the operator's path has ceased to lead to this directory.
+    pub(super) fn is_displaced(&self) -> bool {
+        !leads_to(&self.named, &self.dir)
+    }
+
+    /// Locks the directory that the operator's path leads to now. Fails if there is none, or if it
+    /// holds a backup, which may be one that must not be pruned or extended.
+    pub(super) fn lock_successor(&self) -> Result<HeldDirectory, CliError> {
+        // The first check keeps the lock file out of another backup, and creates no directory.
+        check_no_backup(&self.named)?;
+        let successor = HeldDirectory::lock(&self.named)?;
+        check_no_backup(successor.path()).map_err(|error| successor.reword_error(error))?;
+        Ok(successor)
+    }
+}
+
+fn check_no_backup(dir: &Path) -> Result<(), CliError> {
+    for entry in std::fs::read_dir(dir).map_err(file_error(dir))? {
+        let path = entry?.path();
+        if path
+            .extension()
+            .is_some_and(|kind| kind == "base" || kind == "changes")
+        {
+            return Err(CliError::Failed(format!(
+                "{} holds another backup",
+                dir.display()
+            )));
         }
     }
+    Ok(())
+}
+
+/// Returns whether a running backup holds `dir`.
+pub(super) fn is_locked(dir: &Path) -> bool {
+    File::open(dir.join(LOCK))
+        .is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
 /// Returns whether `path` names the open `file`.

@@ -8,8 +8,9 @@
 use super::admin_port::{CREDENTIAL_FLAGS, DEFAULT_TIMEOUT, HttpArguments};
 use super::archive::BackupArchive;
 use super::base::BaseSnapshot;
+use super::clock::{ClockOffset, EnsembleClock};
 use super::http_client::AdminServer;
-use super::moment::PointInTime;
+use super::moment::{Moment, PointInTime, now_ms};
 use super::printer::{ChangeEvent, ChangeOrigin, ChangePrinter, NodeValue};
 use super::replay::BackupReplay;
 use super::steps::steps;
@@ -52,11 +53,11 @@ pub struct HistoryCommand {
     #[arg(default_value = "/", value_parser = path::node)]
     path: String,
     /// Start at this point: a duration ago such as 1h, a time in UTC, or a zxid.
-    #[arg(long, value_name = "MOMENT", value_parser = PointInTime::parse)]
-    since: Option<PointInTime>,
+    #[arg(long, value_name = "MOMENT", value_parser = Moment::parse)]
+    since: Option<Moment>,
     /// Stop at this point.
-    #[arg(long, value_name = "MOMENT", value_parser = PointInTime::parse)]
-    until: Option<PointInTime>,
+    #[arg(long, value_name = "MOMENT", value_parser = Moment::parse)]
+    until: Option<Moment>,
     #[command(flatten)]
     past: HistorySourceArgs,
 }
@@ -68,11 +69,11 @@ pub struct Diff {
     #[arg(default_value = "/", value_parser = path::node)]
     path: String,
     /// The earlier point: a duration ago such as 1h, a time in UTC, or a zxid.
-    #[arg(long, value_name = "MOMENT", value_parser = PointInTime::parse)]
-    since: PointInTime,
+    #[arg(long, value_name = "MOMENT", value_parser = Moment::parse)]
+    since: Moment,
     /// The later point. Default: now.
-    #[arg(long, value_name = "MOMENT", value_parser = PointInTime::parse)]
-    until: Option<PointInTime>,
+    #[arg(long, value_name = "MOMENT", value_parser = Moment::parse)]
+    until: Option<Moment>,
     #[command(flatten)]
     past: HistorySourceArgs,
 }
@@ -81,20 +82,26 @@ struct HistorySource {
     archive: BackupArchive,
     /// The path that the user gave, with the chroot of `--server` applied.
     root: String,
+    clock: EnsembleClock,
     /// The anonymous files of a downloaded archive.
     _downloads: Vec<File>,
 }
 
 impl HistorySourceArgs {
-    fn open(&self, path: &str) -> Result<HistorySource, CliError> {
+    /// The clock of the result can resolve `moments`.
+    fn open(&self, path: &str, moments: &[Option<Moment>]) -> Result<HistorySource, CliError> {
+        let started_ms = now_ms();
         if let Some(backup) = &self.from {
             self.typed.reject(
                 &["http"],
                 "with --from, which reads a backup instead of a server",
             )?;
             self.typed.warn(CREDENTIAL_FLAGS, "with --from");
+            let archive = BackupArchive::open(backup)?;
+            let measure = || ClockOffset::of_running_backup(&archive);
             return Ok(HistorySource {
-                archive: BackupArchive::open(backup)?,
+                clock: EnsembleClock::for_moments(moments, started_ms, measure),
+                archive,
                 root: path.into(),
                 _downloads: Vec::new(),
             });
@@ -116,9 +123,12 @@ impl HistorySourceArgs {
             Err(CliError::Gone(_)) => http.on_any_server(download_log)?,
             done => done?,
         };
+        let measure =
+            || ClockOffset::of_status(&http.on_any_server(|server| server.status()).ok()?);
         Ok(HistorySource {
             archive,
             root,
+            clock: EnsembleClock::for_moments(moments, started_ms, measure),
             _downloads,
         })
     }
@@ -170,18 +180,20 @@ fn check_order(
 
 impl HistoryCommand {
     pub fn run(&self) -> Result<(), CliError> {
-        check_order(self.since, None, self.until)?;
         let HistorySource {
             archive,
             root,
+            clock,
             _downloads,
-        } = self.past.open(&self.path)?;
-        let (mut replay, mut is_complete) = self.start(&archive)?;
+        } = self.past.open(&self.path, &[self.since, self.until])?;
+        let since = self.since.map(|since| clock.resolve(since));
+        let until = self.until.map(|until| clock.resolve(until));
+        check_order(since, None, until)?;
+        let (mut replay, mut is_complete) = HistoryCommand::start(&archive, since, until)?;
         let mut printer = ChangePrinter::new(self.past.json, self.past.full);
         loop {
-            let reached = replay.forward(
-                self.until.unwrap_or(PointInTime::END),
-                |state, txn, client| {
+            let reached =
+                replay.forward(until.unwrap_or(PointInTime::END), |state, txn, client| {
                     let origin = ChangeOrigin::of(
                         txn.zxid.to_native(),
                         txn.time_ms.to_native(),
@@ -198,14 +210,13 @@ impl HistoryCommand {
                         to: &mut printer,
                     }
                     .report(txn)
-                },
-            )?;
+                })?;
             printer.out.flush()?;
-            if reached || archive.ends_after(&replay, self.until) {
+            if reached || archive.ends_after(&replay, until) {
                 break;
             }
             let Some(next) = archive.base_after(&replay) else {
-                archive.check_end(&replay, self.until)?;
+                archive.check_end(&replay, until)?;
                 break;
             };
             stderr_line!("the backup {}", archive.gap_text(&replay, next));
@@ -222,12 +233,15 @@ impl HistoryCommand {
     }
 
     /// Returns the state at `--since` and true, or else the next available state and false.
-    fn start(&self, archive: &BackupArchive) -> Result<(BackupReplay, bool), CliError> {
-        let Some(since) = self.since else {
+    fn start(
+        archive: &BackupArchive,
+        since: Option<PointInTime>,
+        until: Option<PointInTime>,
+    ) -> Result<(BackupReplay, bool), CliError> {
+        let Some(since) = since else {
             let first = &archive.bases[0];
-            if let Some(until) = self
-                .until
-                .filter(|until| matches!(archive.starts_by(first, *until), Ok(false)))
+            if let Some(until) =
+                until.filter(|until| matches!(archive.starts_by(first, *until), Ok(false)))
             {
                 return archive.state_at(Some(until)).map(|state| (state, true));
             }
@@ -240,7 +254,7 @@ impl HistoryCommand {
             return Ok((archive.start(first)?, true));
         };
         match archive.state_at(Some(since)) {
-            Ok(start) => check_order(self.since, Some(&start), self.until).map(|()| (start, true)),
+            Ok(start) => check_order(Some(since), Some(&start), until).map(|()| (start, true)),
             Err(missing @ CliError::Gone(_)) => {
                 let Some(next) = archive
                     .bases
@@ -367,12 +381,16 @@ fn below<'v>(view: &'v TreeView, root: &str, mut each: impl FnMut(NodeRef<'v>)) 
 
 impl Diff {
     pub fn run(&self) -> Result<(), CliError> {
-        check_order(Some(self.since), None, self.until)?;
-        let source = self.past.open(&self.path)?;
-        let mut start = source.archive.state_at(Some(self.since))?;
-        check_order(Some(self.since), Some(&start), self.until)?;
+        let source = self
+            .past
+            .open(&self.path, &[Some(self.since), self.until])?;
+        let since = source.clock.resolve(self.since);
+        let until = self.until.map(|until| source.clock.resolve(until));
+        check_order(Some(since), None, until)?;
+        let mut start = source.archive.state_at(Some(since))?;
+        check_order(Some(since), Some(&start), until)?;
         let before = start.state.publish();
-        let past = source.archive.advance(start, self.until)?;
+        let past = source.archive.advance(start, until)?;
         let mut printer = ChangePrinter::new(self.past.json, self.past.full);
         differences(
             &before,

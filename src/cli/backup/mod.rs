@@ -8,6 +8,7 @@
 mod admin_port;
 mod archive;
 mod base;
+mod clock;
 mod coverage;
 mod destination;
 mod discovery;

@@ -13,19 +13,23 @@ pub(super) enum PointInTime {
     Time(i64),
 }
 
-impl PointInTime {
-    /// After every transaction.
-    pub(super) const END: PointInTime = PointInTime::Zxid(Zxid::MAX);
+/// A point in time, or the duration since it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Moment {
+    Fixed(PointInTime),
+    Ago(Duration),
+}
 
+impl Moment {
     /// Parses `0x500000012`, `15m` (ago) or `2026-12-17 21:45:00` (UTC).
-    pub(super) fn parse(text: &str) -> Result<PointInTime, String> {
+    pub(super) fn parse(text: &str) -> Result<Moment, String> {
         if let Some(digits) = text.strip_prefix("0x") {
             return Zxid::from_hex(digits)
-                .map(PointInTime::Zxid)
+                .map(|zxid| Moment::Fixed(PointInTime::Zxid(zxid)))
                 .map_err(|error| error.to_string());
         }
         if let Ok(ago) = humantime::parse_duration(text) {
-            return Ok(PointInTime::before_now(ago));
+            return Ok(Moment::Ago(ago));
         }
         let full = if text.len() == "2026-12-17 21:45".len() {
             format!("{text}:00")
@@ -37,7 +41,7 @@ impl PointInTime {
             .ok()
             .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         since
-            .map(|since| PointInTime::Time(since.as_millis() as i64))
+            .map(|since| Moment::Fixed(PointInTime::Time(since.as_millis() as i64)))
             .ok_or_else(|| {
                 "expected a zxid such as 0x500000012, a duration ago such as 15m or 2h, or a time \
                  in UTC such as \"2026-12-17 21:45:00\""
@@ -45,12 +49,14 @@ impl PointInTime {
             })
     }
 
-    pub(super) fn before_now(ago: Duration) -> PointInTime {
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default();
-        PointInTime::Time(now.saturating_sub(ago).as_millis() as i64)
+    pub(super) fn is_relative(self) -> bool {
+        matches!(self, Moment::Ago(_))
     }
+}
+
+impl PointInTime {
+    /// After every transaction.
+    pub(super) const END: PointInTime = PointInTime::Zxid(Zxid::MAX);
 
     /// Returns true if `self` is earlier than `other`. A zxid and a time cannot be compared and
     /// give false.
@@ -82,13 +88,16 @@ impl std::fmt::Display for PointInTime {
 
 /// Returns this machine's time in milliseconds since 1970.
 pub(super) fn now_ms() -> i64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
+    unix_ms(SystemTime::now())
+}
+
+pub(super) fn unix_ms(time: SystemTime) -> i64 {
+    time.duration_since(UNIX_EPOCH)
         .unwrap_or_default()
         .as_millis() as i64
 }
 
-/// Formats a time as `2026-12-17 21:45:00.123`, which [`PointInTime::parse`] accepts.
+/// Formats a time as `2026-12-17 21:45:00.123`, which [`Moment::parse`] accepts.
 pub(super) fn utc(ms: i64) -> String {
     log_date(ms).replace(',', ".")
 }
@@ -100,31 +109,28 @@ mod tests {
     #[test]
     fn zxids_durations_and_times_are_parsed() {
         assert_eq!(
-            PointInTime::parse("0x500000012"),
-            Ok(PointInTime::Zxid(Zxid::new(5, 0x12)))
+            Moment::parse("0x500000012"),
+            Ok(Moment::Fixed(PointInTime::Zxid(Zxid::new(5, 0x12))))
         );
         let at = PointInTime::Time(1_795_548_562_534);
         assert_eq!(at.to_string(), "2026-11-24 19:29:22.534");
         for text in ["2026-11-24 19:29:22.534", "2026-11-24T19:29:22.534Z"] {
-            assert_eq!(PointInTime::parse(text), Ok(at), "{text}");
+            assert_eq!(Moment::parse(text), Ok(Moment::Fixed(at)), "{text}");
         }
         assert_eq!(
-            PointInTime::parse("2026-11-24 19:29"),
-            Ok(PointInTime::Time(1_795_548_540_000))
+            Moment::parse("2026-11-24 19:29"),
+            Ok(Moment::Fixed(PointInTime::Time(1_795_548_540_000)))
         );
-        let PointInTime::Time(before) = PointInTime::parse("2h").unwrap() else {
-            panic!("a time")
-        };
-        let PointInTime::Time(now) = PointInTime::before_now(Duration::ZERO) else {
-            panic!("a time")
-        };
-        assert!((now - before - 7_200_000).abs() < 5000);
+        assert_eq!(
+            Moment::parse("2h"),
+            Ok(Moment::Ago(Duration::from_secs(7200)))
+        );
         assert!(
             PointInTime::Time(1).comes_before(PointInTime::Time(2))
                 && !PointInTime::Zxid(Zxid(2)).comes_before(PointInTime::Zxid(Zxid(1)))
         );
         for bad in ["", "yesterday", "0x", "12:30"] {
-            assert!(PointInTime::parse(bad).is_err(), "{bad}");
+            assert!(Moment::parse(bad).is_err(), "{bad}");
         }
     }
 }

@@ -3,7 +3,8 @@
 
 use super::admin_port::{AdminPort, CREDENTIAL_FLAGS, choose_credentials};
 use super::archive::BackupArchive;
-use super::moment::{PointInTime, utc};
+use super::clock::{ClockOffset, EnsembleClock};
+use super::moment::{Moment, PointInTime, now_ms, utc};
 use super::replay::BackupReplay;
 use super::subtree::{self, LiveRestoreOptions};
 use super::verify::with_restorable_ranges;
@@ -23,6 +24,7 @@ use falconer_core::tree::path::{CONFIG, hash};
 use falconer_runtime::logging::stderr_line;
 use falconer_runtime::os::files::FileDisk;
 use falconer_wire::batch::LogPosition;
+use falconer_wire::members::Members;
 use falconer_wire::txn::{Change, Op};
 use falconer_wire::zxid::Zxid;
 use serde_json::json;
@@ -30,6 +32,12 @@ use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_128;
+
+const CHOOSE_PROCEDURE: &str = "this server has peers, so choose how they get the data. Nothing was changed\n\
+    --new-ensemble (recommended): restore this voter only, and start the others empty. A server \
+    that has kept old data is rejected\n\
+    --every-server: restore each server to the same zxid. A server that keeps the data of an \
+    earlier restore can displace new writes";
 
 /// Restore a backup into a data directory or a running ensemble.
 #[derive(Args, Debug)]
@@ -42,18 +50,24 @@ pub struct Restore {
     config: Option<PathBuf>,
     /// Restore to this point: a zxid, a duration ago such as 15m, or a time in UTC. Default: the
     /// end of the backup.
-    #[arg(long, value_name = "MOMENT", value_parser = RestorePoint::parse)]
-    at: Option<RestorePoint>,
+    #[arg(long, value_name = "MOMENT", value_parser = Moment::parse)]
+    at: Option<Moment>,
+    /// Restore to the point just before this transaction, such as a delete that `history` shows.
+    #[arg(long, value_name = "ZXID", value_parser = parse_before, conflicts_with = "at")]
+    before: Option<Zxid>,
     /// Data directory to create.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
     /// ID of the new server, 0 to 65534.
     #[arg(long, value_name = "N")]
     id: Option<u16>,
-    /// Restore on this voter only. Start the other servers empty, and they fetch the data. Without
-    /// this flag, every server must be restored to the same point.
+    /// Restore on this voter only. Start the other servers empty, and they fetch the data.
     #[arg(long, conflicts_with = "running")]
     new_ensemble: bool,
+    /// Restore on every server, each to the same zxid. A server that keeps the data of an earlier
+    /// restore can displace new writes, which --new-ensemble rules out.
+    #[arg(long, conflicts_with_all = ["running", "new_ensemble"])]
+    every_server: bool,
     /// Continue above this zxid, which clients have seen since the backup.
     #[arg(long, value_name = "ZXID", value_parser = epochs::parse_after, conflicts_with = "running")]
     after: Option<Zxid>,
@@ -79,24 +93,16 @@ pub struct Restore {
     connect: ConnectOptions,
 }
 
-/// The value of `--at`.
-#[derive(Clone, Copy, Debug)]
-struct RestorePoint {
-    point: PointInTime,
-    is_relative: bool,
-}
-
-impl RestorePoint {
-    fn parse(text: &str) -> Result<RestorePoint, String> {
-        Ok(RestorePoint {
-            point: PointInTime::parse(text)?,
-            is_relative: humantime::parse_duration(text).is_ok(),
-        })
+fn parse_before(text: &str) -> Result<Zxid, String> {
+    match Moment::parse(text) {
+        Ok(Moment::Fixed(PointInTime::Zxid(zxid))) if zxid > Zxid::ZERO => Ok(zxid),
+        _ => Err("expected the zxid of a transaction, such as 0x500000012".into()),
     }
 }
 
 impl Restore {
     pub fn run(&self) -> Result<(), CliError> {
+        let started_ms = now_ms();
         if self.config.is_none()
             && self.data_dir.is_none()
             && self.path.is_none()
@@ -130,9 +136,12 @@ impl Restore {
         }
         later_uploads::warn_about(&self.backup);
         let archive = BackupArchive::open(&self.backup)?;
-        let past = archive
-            .state_at(self.at.map(|at| at.point))
+        let mut past = archive
+            .state_at(self.point(&archive, started_ms))
             .map_err(|error| with_restorable_ranges(&archive, error))?;
+        if self.at.is_some() || self.before.is_some() {
+            past.time_ms = past.time_ms.or_else(|| archive.base_time_ms(&past));
+        }
         let mut out = CommandOutput::new(self.format.json, false);
         if let Some(path) = &self.path {
             self.admin.check_agrees(
@@ -141,6 +150,10 @@ impl Restore {
                 self.timeout(),
             )?;
             let mut connection = self.connect.open()?;
+            // A file has only one state.
+            if self.backup.is_dir() || self.at.is_some() || self.before.is_some() {
+                stderr_line!("using the state {}", as_of(&past));
+            }
             let done = subtree::run(&mut connection, &mut out, &past.state, path, &self.live);
             connection.close();
             return done;
@@ -150,6 +163,28 @@ impl Restore {
         } else {
             self.make_data_dir(past, &archive, &mut out)
         }
+    }
+
+    /// Returns the point to restore, or `None` for the end of the backup.
+    fn point(&self, archive: &BackupArchive, started_ms: i64) -> Option<PointInTime> {
+        if let Some(zxid) = self.before {
+            return Some(PointInTime::Zxid(zxid.previous()));
+        }
+        let ask_target = || {
+            // A restore into a data directory contacts no server.
+            let access = self.connect.access().ok();
+            let access = access.filter(|_| self.path.is_some() || self.everything)?;
+            let by_client_port = self.path.is_some() || !self.admin.is_named();
+            if by_client_port {
+                return ClockOffset::of_ensemble(&access, archive);
+            }
+            let http = self
+                .admin
+                .open(self.connect.server(), &access, self.timeout());
+            ClockOffset::of_member(&http.ok()?.pin().ok()?.admin.status, archive)
+        };
+        let measure = || ask_target().or_else(|| ClockOffset::of_running_backup(archive));
+        Some(EnsembleClock::for_moments(&[self.at], started_ms, measure).resolve(self.at?))
     }
 
     fn timeout(&self) -> Duration {
@@ -176,12 +211,20 @@ impl Restore {
         let config = &loaded.config;
         let has_peers = match &config.ensemble {
             Some(ensemble) => ensemble.servers.len() > 1,
-            None => self.id.is_some() && self.config.is_none(),
+            // Without a configuration file, the backup shows whether the id belongs to an ensemble.
+            None if self.config.is_none() && self.id.is_some() => past
+                .state
+                .members()
+                .and_then(|text| Members::parse(text).ok())
+                .is_some_and(|members| members.servers().len() > 1),
+            None => false,
         };
         if self.new_ensemble {
             check_is_voter(config)?;
-        } else if has_peers {
+        } else if self.every_server {
             self.check_repeatable(&past)?;
+        } else if has_peers {
+            return Err(CliError::Usage(CHOOSE_PROCEDURE.into()));
         }
         let is_migration = archive.newest().is_migration();
         destination::check_directories(config, self.config.is_some(), is_migration)?;
@@ -201,6 +244,7 @@ impl Restore {
         let disk = FileDisk::open(&config.data.dir, &config.data.log_dir)
             .map_err(|error| CliError::Failed(error.to_string()))?;
         let zxid = past.state.applied();
+        let as_of = as_of(&past);
         let mut state = past.state;
         clear_membership(&mut state);
         let chain = self.first_chain_hash(&state)?;
@@ -223,9 +267,6 @@ impl Restore {
             std::fs::write(&myid, format!("{id}\n")).map_err(super::file_error(&myid))?;
         }
 
-        let when = past
-            .time_ms
-            .map_or(String::new(), |ms| format!(", {} UTC", utc(ms)));
         let dir = config.data.dir.display();
         let nodes = state.node_count();
         let sessions = state.session_count();
@@ -236,14 +277,12 @@ impl Restore {
                 "nodes": nodes,
                 "sessions": sessions,
                 "zxid": zxid.to_string(),
+                "time_ms": past.time_ms,
                 "server": id,
             }),
-            format_args!(
-                "{dir}: {nodes} nodes and {sessions} sessions as of zxid {zxid}{when}, for server \
-                 {id}"
-            ),
+            format_args!("{dir}: {nodes} nodes and {sessions} sessions {as_of}, for server {id}"),
         )?;
-        if has_peers {
+        if has_peers || self.new_ensemble || self.every_server {
             stderr_line!("note: {}", self.next_step());
         }
         Ok(())
@@ -253,9 +292,7 @@ impl Restore {
         if self.new_ensemble {
             "do not restore the other servers. Move their data files aside, and start all servers"
         } else {
-            "restore every server to this point. A server that keeps the data of an earlier \
-             restore can displace new writes, so it is safer to restore one server with \
-             --new-ensemble"
+            "restore every other server to this zxid before you start any of them"
         }
     }
 
@@ -275,8 +312,8 @@ impl Restore {
     /// Fails if the same command would select another state on the next server of the ensemble.
     fn check_repeatable(&self, past: &BackupReplay) -> Result<(), CliError> {
         let why = match self.at {
-            Some(at) if at.is_relative => "a duration selects another point on each server",
-            None if follow::is_growing(&self.backup) => {
+            Some(at) if at.is_relative() => "a duration selects another point on each server",
+            None if self.before.is_none() && follow::is_growing(&self.backup) => {
                 "the backup is still growing, so its end differs for each server"
             }
             _ => return Ok(()),
@@ -295,9 +332,7 @@ impl Restore {
     ) -> Result<(), CliError> {
         let nodes = past.state.node_count() - past.state.ephemeral_count();
         let zxid = past.state.applied();
-        let when = past
-            .time_ms
-            .map_or(String::new(), |ms| format!(", {} UTC", utc(ms)));
+        let as_of = as_of(&past);
         let mut access = self.connect.access()?;
         choose_credentials(&self.typed, &mut access);
         let http = self
@@ -323,12 +358,11 @@ impl Restore {
             Err(_) => return server.map(drop),
         };
         let summary = format!(
-            "{target}: all data is replaced with {nodes} nodes as of zxid {zxid}{when}, and every \
-             session ends"
+            "{target}: all data is replaced with {nodes} nodes {as_of}, and every session ends"
         );
         if self.live.dry_run {
             return out.result(
-                &json!({ "nodes": nodes, "zxid": zxid.to_string() }),
+                &json!({ "nodes": nodes, "zxid": zxid.to_string(), "time_ms": past.time_ms }),
                 summary,
             );
         }
@@ -343,9 +377,23 @@ impl Restore {
         })?;
         let done_at = response["last_zxid"].as_str().unwrap_or("unknown");
         out.result(
-            &json!({ "done_at_zxid": done_at, "nodes": nodes, "zxid": zxid.to_string() }),
-            format_args!("done at zxid {done_at}: {nodes} nodes as of zxid {zxid}{when}"),
+            &json!({
+                "done_at_zxid": done_at,
+                "nodes": nodes,
+                "zxid": zxid.to_string(),
+                "time_ms": past.time_ms,
+            }),
+            format_args!("done at zxid {done_at}: {nodes} nodes {as_of}"),
         )
+    }
+}
+
+/// Names the state by its last transaction.
+fn as_of(past: &BackupReplay) -> String {
+    let zxid = past.state.applied();
+    match past.time_ms {
+        Some(ms) => format!("as of zxid {zxid}, {} UTC", utc(ms)),
+        None => format!("as of zxid {zxid}"),
     }
 }
 

@@ -28,6 +28,7 @@ pub(super) struct BackupSource {
     url: Option<String>,
     stall_timeout: Duration,
     foreign_attempts: u32,
+    has_met_ensemble: bool,
 }
 
 impl BackupSource {
@@ -38,6 +39,7 @@ impl BackupSource {
             url: None,
             stall_timeout: STALL_TIMEOUT_MIN,
             foreign_attempts: 0,
+            has_met_ensemble: false,
         }
     }
 
@@ -120,6 +122,21 @@ impl BackupSource {
         Ok(value)
     }
 
+    /// Returns true if a server has shown, now or earlier, that the backup is of its ensemble.
+    pub(super) fn is_own_backup(&mut self) -> bool {
+        let check = |server: &AdminServer<'_>| match other_ensemble(
+            server,
+            &server.status()?,
+            self.cluster,
+            true,
+        )? {
+            Some(why) => Err(CliError::NoServer(why)),
+            None => Ok(()),
+        };
+        self.has_met_ensemble = self.has_met_ensemble || self.http.on_any_server(check).is_ok();
+        self.has_met_ensemble
+    }
+
     pub(super) fn cluster(&self) -> u128 {
         self.cluster
     }
@@ -167,4 +184,15 @@ fn log_reaches(server: &AdminServer<'_>, position: LogPosition) -> bool {
     };
     oldest.fill_buf().is_ok_and(<[u8]>::is_empty)
         || stream::describe(oldest).is_ok_and(|(_, start)| start.zxid <= position.zxid)
+}
+
+/// Waits until the server has every transaction that was committed before this call. Returns false
+/// if its release cannot do that.
+pub(super) fn confirm_current(server: &AdminServer<'_>) -> Result<bool, CliError> {
+    match server.get("/backup/changes?sync=true") {
+        Ok(_) => Ok(true),
+        // Other rejections also fail the download that follows.
+        Err(CliError::Failed(_)) => Ok(false),
+        Err(error) => Err(error),
+    }
 }

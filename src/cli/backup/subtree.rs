@@ -6,7 +6,7 @@
 
 use crate::connection::ClientConnection;
 use crate::error::CliError;
-use crate::output::CommandOutput;
+use crate::output::{CommandOutput, counted};
 use crate::path::{child, join};
 use crate::subtree::transfer::plan::{ChangeCounts, ChangePlan, RejectedChange};
 use crate::subtree::transfer::sequence::{CounterAdvance, CounterOptions, counter, parent, suffix};
@@ -23,6 +23,8 @@ use falconer_wire::code::Code;
 use serde::Serialize;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
+const NAMED_DELETIONS_MAX: usize = 5;
+
 /// Options for restoring into a running ensemble.
 #[derive(Args, Debug)]
 pub(super) struct LiveRestoreOptions {
@@ -36,6 +38,9 @@ pub(super) struct LiveRestoreOptions {
     /// states, and an error leaves the restore incomplete.
     #[arg(long, requires = "path")]
     in_steps: bool,
+    /// Only create the nodes that are missing. Existing nodes stay as they are, and none is deleted.
+    #[arg(long, requires = "path")]
+    only_missing: bool,
     #[command(flatten)]
     counters: CounterOptions,
 }
@@ -66,7 +71,11 @@ pub(super) fn run(
     options: &LiveRestoreOptions,
 ) -> Result<(), CliError> {
     let top = past.find(&connection.full_path(root)).ok_or_else(|| {
-        CliError::Failed(format!("{root} does not exist in the backup at that point"))
+        CliError::Failed(format!(
+            "{root} does not exist in the backup at that point. To undo its deletion, use --before \
+             with the first zxid that `falconer history` shows for it, and --only-missing to keep \
+             what was written since"
+        ))
     })?;
     if must_change_above_chroot(connection, past)? {
         let mut whole_tree = connection.without_chroot()?;
@@ -86,7 +95,12 @@ pub(super) fn run(
             "cannot restore {root}: it is ephemeral in the backup, or reserved for the server"
         )));
     }
-    let (mut plan, mut counter_gaps) = compare(wanted, LiveSubtree::read(connection, root)?)?;
+    let live = LiveSubtree::read(connection, root)?;
+    let (mut plan, mut counter_gaps) = if options.only_missing {
+        find_missing(wanted, &live)
+    } else {
+        compare(wanted, live)?
+    };
     let ancestors = AncestorChanges::read(connection, past, root)?;
     plan.create.splice(0..0, ancestors.missing);
     counter_gaps.extend(ancestors.counter_gaps);
@@ -95,8 +109,14 @@ pub(super) fn run(
     let summary = format!("{root}: {tally}");
     let record = SubtreeSummary { path: root, tally };
     if plan.is_empty() {
-        return out.result(&record, format_args!("{root} already matches the backup"));
+        let outcome = if options.only_missing {
+            "lacks no node of"
+        } else {
+            "already matches"
+        };
+        return out.result(&record, format_args!("{root} {outcome} the backup"));
     }
+    report_deletions(&plan);
     if options.dry_run {
         return plan.show(out);
     }
@@ -346,6 +366,50 @@ fn compare(
     }
     plan.delete.sort_by(|a, b| b.path.cmp(&a.path));
     Ok((plan, counter_gaps))
+}
+
+/// Returns the creates of the nodes that `live` lacks, and the sequence counters that are behind.
+fn find_missing(
+    wanted: BTreeMap<String, SubtreeEntry>,
+    live: &LiveSubtree,
+) -> (ChangePlan, Vec<CounterAdvance>) {
+    let mut plan = ChangePlan::default();
+    let mut counter_gaps = Vec::new();
+    let mut occupied = HashSet::new();
+    for (path, entry) in wanted {
+        if let Some(current) = live.nodes.get(&path) {
+            // A counter that is behind would issue the name of a restored child again.
+            let counter = current.next_sequence.unwrap_or(0);
+            counter_gaps.extend(CounterAdvance::toward(&entry, counter));
+        } else if live.pinned.contains_key(&path) {
+            stderr_line!("skipping {path} and its descendants: it is now an ephemeral node");
+            occupied.insert(path);
+        } else if parent(&path).is_some_and(|parent| occupied.contains(parent)) {
+            occupied.insert(path);
+        } else {
+            counter_gaps.extend(CounterAdvance::toward(&entry, 0));
+            plan.create.push(entry);
+        }
+    }
+    (plan, counter_gaps)
+}
+
+/// Names the nodes that the plan deletes for good, which the backup cannot bring back.
+fn report_deletions(plan: &ChangePlan) {
+    let recreated: HashSet<&str> = plan.create.iter().map(|entry| &*entry.path).collect();
+    let deleted = plan.delete.iter().rev().map(|entry| &*entry.path);
+    let lost: Vec<&str> = deleted.filter(|path| !recreated.contains(path)).collect();
+    if lost.is_empty() {
+        return;
+    }
+    let mut named = lost[..lost.len().min(NAMED_DELETIONS_MAX)].join(", ");
+    if lost.len() > NAMED_DELETIONS_MAX {
+        named += ", ...";
+    }
+    stderr_line!(
+        "this restore deletes {} that the backup lacks: {named}. --only-missing deletes nothing",
+        counted(lost.len() as u64, "node")
+    );
 }
 
 fn explain(rejected: &RejectedChange, changed: u64) -> CliError {

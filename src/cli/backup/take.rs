@@ -1,6 +1,7 @@
 //! `falconer backup`: saves the tree of a running server to a file, or continuously to a directory.
 //!
-//! A snapshot gets its final name only after it has been fsynced and verified.
+//! A snapshot has every write that was acknowledged before the command started. It gets its final
+//! name only after it has been fsynced and verified.
 
 use super::admin_port::{DEFAULT_TIMEOUT, HttpArguments};
 use super::base::{BaseSnapshot, VerifiedBase};
@@ -8,7 +9,7 @@ use super::file_error;
 use super::follow::{self, FollowOptions};
 use super::http_client::{AdminServer, HttpClient};
 use super::replaced;
-use super::source::STATUS_TIMEOUT;
+use super::source::{STATUS_TIMEOUT, confirm_current};
 use crate::error::CliError;
 use crate::output::{CommandOutput, OutputFormat};
 use crate::storage::private_files::{self, Unfinished};
@@ -35,6 +36,10 @@ pub struct Backup {
     /// a later state is kept as FILE.kept-N.
     #[arg(long, conflicts_with = "follow")]
     overwrite: bool,
+    /// Save the server's state without asking a quorum whether it is current, as on a server that
+    /// has lost its quorum. The backup may lack acknowledged writes.
+    #[arg(long, conflicts_with = "follow")]
+    allow_stale: bool,
     /// Back up continuously into this directory until stopped, for point-in-time restore.
     #[arg(long, value_name = "DIR", conflicts_with = "file")]
     follow: Option<PathBuf>,
@@ -63,6 +68,7 @@ impl Backup {
         let reopen =
             || (std::mem::replace(&mut tls_files, self.server.tls_files()) != tls_files).then(open);
         let mut out = CommandOutput::new(self.format.json, false);
+        out.ignore_closed_pipe();
         if !http.chroot().is_empty() {
             stderr_line!(
                 "a backup contains the whole tree, not only the chroot {}",
@@ -75,6 +81,7 @@ impl Backup {
                 &http,
                 self.file.as_ref().expect("clap requires FILE or --follow"),
                 self.overwrite,
+                self.allow_stale,
                 &mut out,
             ),
         }
@@ -85,11 +92,25 @@ fn take(
     http: &HttpClient,
     file: &Path,
     overwrite: bool,
+    allow_stale: bool,
     out: &mut CommandOutput,
 ) -> Result<(), CliError> {
     check_vacant(file, overwrite)?;
     let start = Instant::now();
-    let (downloaded, base, verified) = http.on_any_server(|server| download(server, file, true))?;
+    let (downloaded, base, verified) = http.on_any_server(|server| {
+        if allow_stale {
+            return download(server, "/backup?stale=true", file, true);
+        }
+        let is_confirmed = check_current(server)?;
+        let downloaded = download(server, "/backup", file, true)?;
+        if !is_confirmed {
+            stderr_line!(
+                "warning: {} runs a release that cannot confirm its state with a quorum",
+                server.url()
+            );
+        }
+        Ok(downloaded)
+    })?;
     if overwrite {
         replaced::keep_unless_older(file, &base)?;
     }
@@ -106,6 +127,18 @@ fn take(
             file.display()
         ),
     )
+}
+
+/// Waits until the server has every acknowledged write. A server that is cut off cannot know that
+/// by itself. Returns false if its release cannot ask a quorum.
+fn check_current(server: &AdminServer<'_>) -> Result<bool, CliError> {
+    match confirm_current(server) {
+        Err(CliError::NoServer(why)) => Err(CliError::NoServer(format!(
+            "{why}. Name more servers, or use --allow-stale to save this one's state, which may \
+             lack acknowledged writes"
+        ))),
+        confirmed => confirmed,
+    }
 }
 
 pub(super) fn check_vacant(file: &Path, overwrite: bool) -> Result<(), CliError> {
@@ -159,10 +192,11 @@ pub(super) fn sync_parent(path: &Path) -> Result<(), CliError> {
 /// Downloads, fsyncs and verifies a snapshot, under a unique name that starts with `target`.
 pub(super) fn download(
     server: &AdminServer<'_>,
+    route: &str,
     target: &Path,
     show_progress: bool,
 ) -> Result<(Unfinished, BaseSnapshot, VerifiedBase), CliError> {
-    let body = server.get("/backup")?;
+    let body = server.get(route)?;
     let (unfinished, mut file) = create_beside(target)?;
     let mut progress = ByteProgress::new("saved", show_progress);
     body.save(&mut file, target, |bytes| progress.add(bytes))?;

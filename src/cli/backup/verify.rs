@@ -29,6 +29,7 @@ pub struct Verify {
 impl Verify {
     pub fn run(&self) -> Result<(), CliError> {
         let mut out = CommandOutput::new(self.format.json, false);
+        out.ignore_closed_pipe();
         if self.backup.is_file() {
             match FileFormat::of_file(&self.backup)? {
                 Some(FileFormat::Batches) => return self.check_subtree(&mut out),

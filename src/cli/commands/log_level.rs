@@ -35,6 +35,7 @@ impl LogLevel {
 
         // A server that is down must not keep the others from being changed.
         let mut failure = None;
+        out.ignore_closed_pipe();
         for outcome in http.post_to_each(&format!("/log?level={encoded}")) {
             match outcome {
                 Ok(url) => out.result(

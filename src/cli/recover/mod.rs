@@ -15,6 +15,7 @@ use falconer_core::log::salvage::{Salvage, salvage};
 use falconer_core::log::segment;
 use falconer_runtime::logging::stderr_line;
 use falconer_runtime::os::files::FileDisk;
+use falconer_wire::shell;
 use std::path::PathBuf;
 use survivor::RebuildOptions;
 
@@ -39,10 +40,11 @@ pub struct Recover {
 }
 
 const SUPERSEDE: &str = "supersede";
+const NO_SUPERSEDE: &str = "no-supersede";
 const AFTER: &str = "after";
 
 /// Programs construct [`Recover`], so it cannot have fields for these flags.
-fn rebuild_flags() -> [Arg; 2] {
+fn rebuild_flags() -> [Arg; 3] {
     let flag = |name: &'static str| {
         Arg::new(name)
             .long(name)
@@ -53,6 +55,10 @@ fn rebuild_flags() -> [Arg; 2] {
         flag(SUPERSEDE).action(ArgAction::SetTrue).help(
             "With --from-this-server: a server with the old data stops when it meets the new \
              ensemble, and stays stopped",
+        ),
+        flag(NO_SUPERSEDE).action(ArgAction::SetTrue).conflicts_with(SUPERSEDE).help(
+            "With --from-this-server: servers with the old data keep running, as they must if the \
+             new ensemble is only a copy",
         ),
         flag(AFTER)
             .value_name("ZXID")
@@ -68,7 +74,8 @@ impl RebuildOptions {
             return RebuildOptions::default();
         };
         RebuildOptions {
-            supersedes: recover.get_flag(SUPERSEDE),
+            supersedes: (recover.get_flag(SUPERSEDE) || recover.get_flag(NO_SUPERSEDE))
+                .then(|| recover.get_flag(SUPERSEDE)),
             after: recover.get_one(AFTER).copied().unwrap_or_default(),
         }
     }
@@ -115,7 +122,7 @@ pub fn recover_with(recover: &Recover, options: RebuildOptions) -> Exit {
             Err(error) => {
                 let cause = absent.map_or(String::new(), |absent| format!("{absent}\n"));
                 stderr_line!("{cause}{error}{}", quarantine_hint(&disk));
-                return Exit::Failed;
+                return error.exit();
             }
         },
         (Ok(Ok(found)), None) => match (absent, found.lost_writes(&disk)) {
@@ -180,7 +187,7 @@ fn describe_missing(disk: &FileDisk, salvaged: &Salvage) -> String {
             ". The writes after the gap cannot be applied; `falconer inspect --full --after {} \
              {}/log.*` lists them",
             salvaged.log.tail.zxid,
-            disk.dirs().1.display()
+            shell::quote(disk.dirs().1.display())
         );
     }
     text

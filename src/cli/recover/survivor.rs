@@ -4,6 +4,7 @@
 //! Writes the new data directory, and prints the steps that install it. The old directory is not
 //! modified.
 
+use crate::Exit;
 use crate::storage::epochs;
 use crate::storage::new_data_dir::{self, NewDataDirError, random};
 use falconer_core::log::recovery::RecoveredLog;
@@ -13,6 +14,7 @@ use falconer_core::pipeline::survivor::Survivor;
 use falconer_runtime::hash_seed;
 use falconer_runtime::os::files::{FileDisk, FilesError, outside_quarantine};
 use falconer_wire::members::{IDS, Member, Members};
+use falconer_wire::shell;
 use falconer_wire::zxid::Zxid;
 use std::path::{Path, PathBuf};
 
@@ -32,15 +34,32 @@ pub(crate) enum SurvivorError {
     #[error("the data does not record this server's id: write the id (0 to 65534) to {} and run \
              the command again", .0.display())]
     NoServerId(PathBuf),
+    #[error(
+        "this server has peers, so choose what happens if they return with their old data. Nothing \
+         was changed\n\
+         --supersede (to recover from a disaster): they stop when they meet the new ensemble\n\
+         --no-supersede (for a copy to examine or to test with): they keep running, and a majority \
+         of them serves clients beside the new ensemble"
+    )]
+    Undecided,
     #[error("{0}")]
     System(String),
+}
+
+impl SurvivorError {
+    pub(crate) fn exit(&self) -> Exit {
+        match self {
+            SurvivorError::Undecided => Exit::Usage,
+            _ => Exit::Failed,
+        }
+    }
 }
 
 /// The flags that modify `--from-this-server`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RebuildOptions {
-    /// The servers that keep the old data must stop.
-    pub(super) supersedes: bool,
+    /// Whether the servers that keep the old data must stop, if the operator has chosen.
+    pub(super) supersedes: Option<bool>,
     /// The new ensemble continues above this zxid.
     pub(super) after: Zxid,
 }
@@ -66,10 +85,15 @@ pub(crate) fn rebuild(
     } else {
         found.superblock.server as u16
     };
+    let mut listed = members.iter().flat_map(Members::servers);
+    let supersedes = match options.supersedes {
+        None if listed.any(|member| member.id != server) => return Err(SurvivorError::Undecided),
+        choice => choice.unwrap_or(false),
+    };
     let random = || random().map_err(NewDataDirError::Random);
     let (mut identity, mut state) =
         survivor.into_new_ensemble(server, random()?, random()?, epochs::wall_ms());
-    if options.supersedes {
+    if supersedes {
         identity.cluster = lineage::superseding(found.superblock.cluster, identity.cluster);
     }
     let disk = FileDisk::open(new, new)?;
@@ -104,11 +128,10 @@ pub(crate) fn rebuild(
     let mut report = summary(server, found, acknowledged, new);
     report += &after_note(options.after);
     if !others.is_empty() {
-        report += if options.supersedes {
+        report += if supersedes {
             "A server with the old data will stop when it meets the new ensemble.\n"
         } else {
-            "Without --supersede, a majority with the old data can keep serving beside the new \
-             ensemble.\n"
+            "A majority with the old data can keep serving beside the new ensemble.\n"
         };
     }
     Ok(report + &next_steps(&install, &others, is_standby))
@@ -220,9 +243,7 @@ fn patterns(dir: &Path, prefixes: &[&str]) -> String {
 }
 
 fn quoted(path: &Path) -> String {
-    shlex::try_quote(&path.to_string_lossy())
-        .expect("an existing path contains no NUL byte")
-        .into_owned()
+    shell::quote(path.display())
 }
 
 fn next_steps(install: &[String], others: &[Member], is_standby: bool) -> String {
@@ -239,7 +260,7 @@ fn next_steps(install: &[String], others: &[Member], is_standby: bool) -> String
     if !others.is_empty() {
         let lines: Vec<String> = others
             .iter()
-            .map(|member| format!("'{}'", member.to_string().trim_start_matches("server.")))
+            .map(|member| shell::quote(member.to_string().trim_start_matches("server.")))
             .collect();
         let (configuration, roles) = if is_standby {
             ("the same list", "take their new roles")

@@ -289,7 +289,7 @@ def test_an_ensemble_starts_from_restored_directories(make_server, tmp_path):
     try:
         for number, member in enumerate(ensemble.servers, 1):
             shutil.rmtree(member.data_dir)
-            falconer("restore", tmp_path / "backup", member.write_config(member.settings), "--id", number)
+            falconer("restore", tmp_path / "backup", member.write_config(member.settings), "--id", number, "--every-server")
         assert read(ensemble.start().leader(), "/app") == b"kept"
     finally:
         ensemble.remove()

@@ -255,4 +255,4 @@ def test_a_listener_gets_no_token_of_another_server(start, tmp_path):
         threading.Thread(target=listener.serve_forever, daemon=True).start()
         run("backup", tmp_path / "b", "--http", f"http://127.0.0.1:{listener.server_port}", code=1)
         listener.shutdown()
-    assert authorizations == [None, None]
+    assert authorizations == [None] * 4

@@ -17,7 +17,7 @@ def test_a_plain_recover_on_one_member_leaves_the_others_running(make_ensemble):
     nodes = write(mistaken, "before")
     assert "in use" in shell(f"{RECOVER.strip()} 2>&1", mistaken, code=1)
     mistaken.terminate()
-    rebuild(mistaken, RECOVER.replace(" --supersede", ""))
+    rebuild(mistaken, RECOVER.replace("--supersede", "--no-supersede"))
     until(ensemble.logs, lambda: all("has the replaced history" in server.log() for server in (first, third)))
     nodes |= write(wait_for_service(first), "meanwhile")
     assert "keep servers 1, 3." in shell("falconer status", first, code=1).splitlines()[0]

@@ -35,8 +35,8 @@ def restore_each(backup, restored, aside):
     """The form without `--new-ensemble`."""
     for server in restored:
         move_aside(server, aside)
-        command = restore_command(backup, server).replace("--new-ensemble", "2>&1")
-        assert "--new-ensemble" in shell(command, server)
+        command = restore_command(backup, server).replace("--new-ensemble", "--every-server 2>&1")
+        assert "restore every other server" in shell(command, server)
 
 
 @pytest.fixture

@@ -154,7 +154,7 @@ def restored_ensemble(stack, make_server, data):
     create_nodes(connect(stack, source), 80, data)
     succeed("backup", source.home / "backup", "--server", source.hosts)
     for number, server in enumerate(ensemble.servers, 1):
-        succeed("restore", source.home / "backup", server.write_config(server.settings), "--id", number)
+        succeed("restore", source.home / "backup", server.write_config(server.settings), "--id", number, "--every-server")
     return ensemble
 
 

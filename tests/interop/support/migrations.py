@@ -22,8 +22,8 @@ def copying(source, file, *flags):
             copy.kill()
 
 
-def restore(file, server):
-    falconer("restore", file, server.write_config(server.settings))
+def restore(file, server, *flags):
+    falconer("restore", file, server.write_config(server.settings), *flags)
     return server
 
 
