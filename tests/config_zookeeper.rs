@@ -322,9 +322,9 @@ fn a_script_is_not_run_and_its_unknown_parts_are_reported() {
         &with("JVMFLAGS=-Xmx1g -Dzookeeper.skipACL=yes", "").unwrap(),
         "java.env:1: ignoring this command",
     );
-    assert_warns(
-        &with("JVMFLAGS=$(cat flags)", "").unwrap(),
-        "java.env:1: ignoring the part of JVMFLAGS",
+    assert_fails(
+        with("JVMFLAGS=$(cat flags)", ""),
+        "java.env:1: a word of JVMFLAGS is a command's output",
     );
     assert_fails(
         with("\nJVMFLAGS=\"-Xmx1g", ""),

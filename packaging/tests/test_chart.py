@@ -1,7 +1,9 @@
 """The objects that the Helm chart renders. The tests in `cluster` run them."""
 
+import base64
 import json
 import shutil
+import tomllib
 
 import kubernetes_validate
 import pytest
@@ -40,7 +42,7 @@ EVERYTHING = {
     "initContainers": [{"name": "first", "image": "a"}],
     "sidecars": [{"name": "beside", "image": "a"}],
     "image": {"pullSecrets": ["registry"]},
-    "settings": {"log.format": "json", "limits.sessions_max": 5_000_000, "threads.shards": 2},
+    "settings": {"log.format": "json", "limits.sessions_max": 5_000_000, "threads.shards": 2, "tls.password": "a"},
     "existingSecret": "mine",
     "tls": {"secretName": "certificate", "clientAuth": "none"},
     "persistence": {"storageClassName": "local"},
@@ -142,6 +144,21 @@ def test_with_the_values_of_the_previous_release(tmp_path):
 def test_every_installation_generates_its_own_secrets():
     first, second = (render({})["Secret", "falconer"]["data"] for _ in range(2))
     assert len({*first.values(), *second.values()}) == 4
+
+
+def test_passwords_are_only_in_a_secret():
+    with_files = ["tls.password", "tls.trust_password", "links.password", "links.trust_password"]
+    passwords = {key: f'planted-{number}"$' for number, key in enumerate([*with_files, "sasl.super_password"])}
+    objects = render(EVERYTHING | {"settings": passwords | {"links.password_file": "/mine"}})
+    files = {name: base64.b64decode(text).decode() for name, text in objects.pop(("Secret", "falconer-passwords"))["data"].items()}
+    assert "planted" not in json.dumps(list(objects.values()))
+
+    assert tomllib.loads(files.pop("settings.toml")) == {"sasl": {"super_password": passwords["sasl.super_password"]}}
+    assert files == {key: passwords[key] for key in with_files}
+    settings = tomllib.loads(objects["ConfigMap", "falconer"]["data"]["falconer.toml"])
+    assert settings["tls"]["trust_password_file"] == "/run/falconer/passwords/tls.trust_password"
+    assert settings["links"]["password_file"] == "/mine"
+    assert ("Secret", "falconer-passwords") not in render({})
 
 
 def test_no_default_limits_the_size_of_a_backup():

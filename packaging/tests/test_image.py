@@ -36,9 +36,26 @@ def test_defaults(tmp_path):
     assert json.loads(http_get(1, 8080, "/commands/ruok"))["error"] is None
 
     server.execute("zkCli.sh", "create", "/kept", '{"a":1}')
+    server.execute("zkCli.sh", "setquota", "-N", "1", "/kept")
     server.stop()
     server = Container(1, volumes).wait_until_serving()
     assert server.execute("zkCli.sh", "get", "/kept").stdout == '{"a":1}\n'
+
+
+def test_nothing_leaks_to_other_hosts_or_users():
+    variables = environment(ZOOKEEPER_SSL_KEYSTORE_PASSWORD="planted", ZOO_4LW_COMMANDS_WHITELIST="*", FALCONER_PEER_SECRET="planted" * 5)
+    server = Container(1, variables).wait_until_serving()
+    server.execute("zkCli.sh", "create", "/open", "planted")
+    assert server.execute("curl", "-fs", "localhost:8080/api/node?path=/open").stdout
+    for route in ("node", "children", "size", "feed"):
+        assert http_get(1, 8080, f"/api/{route}?path=/open") is None
+
+    commands = ("configuration", "initial_configuration", "system_properties", "environment")
+    shown = [http_get(1, 8080, f"/commands/{command}") for command in commands]
+    shown += [server.log(), server.execute("sh", "-c", "cat /proc/[0-9]*/cmdline").stdout]
+    assert "planted" not in "".join(shown)
+    assert server.execute("stat", "-c", "%a", "/conf/zoo.cfg").stdout == "640\n"
+    assert mode(server) == "Mode: standalone"
 
 
 def test_readiness_checks_of_other_images():

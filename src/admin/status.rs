@@ -94,6 +94,8 @@ pub struct ServerStatus {
     pub secret_differs_from: Vec<u16>,
     /// `io_uring` or `epoll`; empty if the server does not report it.
     pub io_backend: String,
+    /// `features.enforce_quota`; `None` for releases up to 0.7.0.
+    pub enforces_quotas: Option<bool>,
     #[serde(flatten)]
     pub symptoms: Symptoms,
 }
@@ -206,6 +208,7 @@ impl ServerStatus {
             },
             secret_differs_from: replication.secret_differs_from,
             io_backend: stats.io_backend.into(),
+            enforces_quotas: Some(stats.settings.enforces_quotas),
             symptoms: stats.symptoms.clone(),
         }
     }

@@ -5,6 +5,7 @@
 //! does the I/O.
 
 pub mod digest;
+pub mod digest_user;
 pub mod gssapi;
 pub mod kerberos;
 pub mod principals;

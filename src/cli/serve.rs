@@ -95,6 +95,7 @@ impl Serve {
                 .filter(|full| full.config.ensemble.is_some() && is_data_of_member(&full.config))
                 .ok_or(error)?,
         };
+        check_directories_exist(&loaded.config)?;
         check_for_keeper_data(&loaded.config)?;
         let placement = ThreadPlacement::plan(&loaded.config.machine(), &loaded.config);
         loaded.warnings.extend(
@@ -185,6 +186,24 @@ impl Serve {
             command += " --from DIR1 DIR2 DIR3, with copies of the data directories of all servers";
         }
         command
+    }
+}
+
+/// Fails if a directory is missing that the server must not create. After a wrong path or a failed
+/// mount it would serve an empty tree.
+fn check_directories_exist(Settings { data, .. }: &Settings) -> Result<(), ConfigError> {
+    if data.create_dirs {
+        return Ok(());
+    }
+    // Opening the directory reports any other error.
+    let is_missing = |dir: &&PathBuf| matches!(dir.try_exists(), Ok(false));
+    match [&data.dir, &data.log_dir].into_iter().find(is_missing) {
+        Some(dir) => Err(ConfigError::Relation(format!(
+            "{} does not exist, and data.create_dirs (datadir.autocreate) is off. Mount its volume \
+             or correct the path. For a new server, create the directory",
+            dir.display()
+        ))),
+        None => Ok(()),
     }
 }
 

@@ -17,6 +17,7 @@ impl Settings {
         config.client.limit_loopback = true;
         config.session.tick_time_ms = 3000;
         config.features.extended_types = false;
+        config.features.enforce_quota = false;
         config.metrics.address = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
         config.container.never_used_ms = 0;
         config
@@ -30,6 +31,7 @@ impl Settings {
         config.client.connections_per_address_max = 0;
         config.session.timeout_ms_min = 10_000;
         config.session.timeout_ms_max = 100_000;
+        config.features.enforce_quota = false;
         config.keeper.enabled = true;
         let commands = "apiv,conf,cons,crst,dirs,envi,ftfl,isro,lgif,mntr,ruok,srst,srvr,stat,wchs";
         config.admin.four_letter_words = Whitelist::parse(commands).expect("known commands");

@@ -170,10 +170,6 @@ static KNOWN: &[(&str, &str)] = &[
     ),
     ("closeSessionTxn.enabled", FORMAT),
     (
-        "datadir.autocreate",
-        "a missing data directory is always created",
-    ),
-    (
         "db.autocreate",
         "a voter that has lost its data fetches it from the leader before it votes",
     ),

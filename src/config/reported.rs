@@ -16,6 +16,7 @@ pub struct ReportedSettings {
     pub session_timeout_ms_max: u32,
     pub backlog: u32,
     pub server_id: u16,
+    pub enforces_quotas: bool,
     /// `None` for a standalone server.
     pub ensemble: Option<EnsembleSettings>,
     /// All settings as TOML, without secrets.
@@ -49,6 +50,7 @@ impl Settings {
             session_timeout_ms_max: self.session.timeout_ms_max,
             backlog: self.client.backlog,
             server_id: self.server.id,
+            enforces_quotas: self.features.enforce_quota,
             ensemble: self
                 .ensemble
                 .as_ref()

@@ -17,10 +17,12 @@ pub enum Right {
     /// The response contains paths. While authentication is enforced, it needs an operator or a
     /// whitelist that names the command.
     Paths,
-    /// The node's ACL must allow everyone to read it, and authentication must not be enforced.
-    /// Otherwise it needs an operator.
+    /// The node's ACL must allow everyone to read it, and authentication must not be enforced. A
+    /// caller on another host also needs a certificate, or `admin.anonymous_reads`. Otherwise it
+    /// needs an operator.
     Read,
-    /// An operator, or a caller that the client port would serve. ACLs decide what it receives.
+    /// An operator, or a caller that the client port would serve. ACLs decide what it receives. A
+    /// caller on another host needs credentials, or `admin.anonymous_reads`.
     Client,
     /// A caller that is not a browser. It must be an operator, unless it is on the server's host
     /// and authentication is not enforced.

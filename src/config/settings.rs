@@ -262,13 +262,16 @@ declare_settings! {
     /// Data directories and snapshot policy.
     data: DataSection {
         /// Directory for snapshots, and for the transaction log unless `data.log_dir` is set.
-        /// Created if missing.
         #[zoo = "dataDir"]
         dir: PathBuf = PathBuf::from("./falconer-data"), PATH;
         /// Directory for the transaction log, preferably on a dedicated device. Defaults to
         /// `data.dir`.
         #[zoo = "dataLogDir"]
         log_dir: PathBuf = PathBuf::new(), PATH;
+        /// Create `data.dir` and `data.log_dir` if they are missing. If off, the server does not
+        /// start without them.
+        #[zoo = "datadir.autocreate"]
+        create_dirs: bool = true, SWITCH;
         /// Number of transactions between snapshots. If the last snapshot is larger than 8 MiB, the
         /// next one waits until the log written since is as large as that snapshot.
         #[zoo = "snapCount"]
@@ -410,9 +413,10 @@ declare_settings! {
         /// Allow TTL nodes.
         #[zoo = "extendedTypesEnabled"]
         extended_types: bool = true, SWITCH;
-        /// Reject writes that exceed a hard quota.
+        /// Reject writes that exceed a hard quota, and log those that exceed a soft one. Off by
+        /// default with a Keeper configuration too. Set it on every server.
         #[zoo = "enforceQuota"]
-        enforce_quota: bool = false, SWITCH;
+        enforce_quota: bool = true, SWITCH;
         /// Turn off all ACL checks, so that every client can read and change every node. The server
         /// logs a warning at startup. In a zoo.cfg only `skipACL=yes` does this, as in ZooKeeper.
         #[zoo = "skipACL"]
@@ -461,6 +465,10 @@ declare_settings! {
         retention_s: u64 = 0, number(0, 366 * 86_400);
         /// Size to which the change files may grow for `feed.retention_s` or for a rebuild, in MiB.
         retention_mb: u64 = 1024, number(256, 640_000);
+        /// Let every client read all retained changes from a bare zxid, including **overwritten and
+        /// deleted values**. If off, only operators get changes older than
+        /// `session.timeout_ms_max` that way.
+        open_history: bool = false, SWITCH;
     }
 
     /// Client authentication.
@@ -561,6 +569,10 @@ declare_settings! {
         /// use, the server logs a warning and runs without the admin server.
         #[zoo = "admin.serverPort"]
         port: u16 = 8080, number(0, 65_535);
+        /// Let callers on other hosts read **all world-readable nodes** and their changes through
+        /// the admin server without verified credentials. Has no effect while authentication is
+        /// enforced.
+        anonymous_reads: bool = false, SWITCH;
         /// URL path under which ZooKeeper's AdminServer commands are served.
         #[zoo = "admin.commandURL"]
         command_path: String = "/commands".into(), COMMAND_PATH;

@@ -114,6 +114,11 @@ impl ControlFlow {
         self.guard = Truth::Yes;
     }
 
+    /// Returns the number of open blocks.
+    pub(crate) fn depth(&self) -> usize {
+        self.blocks.len()
+    }
+
     /// Whether the current command runs.
     pub(crate) fn runs(&self) -> Truth {
         self.blocks

@@ -26,6 +26,9 @@ const VARIABLES: [&str; 11] = [
     "_JAVA_OPTIONS",
 ];
 
+/// `zkServer.sh` turns any value of this variable into `datadir.autocreate=false`.
+const NO_AUTOCREATE: &str = "ZOO_DATADIR_AUTOCREATE_DISABLE";
+
 /// Scripts that `zkServer.sh` runs from the directory of the zoo.cfg, in order.
 const SCRIPTS: [&str; 2] = ["zookeeper-env.sh", "java.env"];
 
@@ -66,9 +69,24 @@ pub(crate) fn from_environment(
         }
     }
     let mut found = Vec::new();
+    if !variables.get(NO_AUTOCREATE).is_empty() {
+        found.push(property(
+            "zookeeper.datadir.autocreate=false",
+            ConfigLocation::Flag(NO_AUTOCREATE),
+            PropertySource::Environment,
+        ));
+    }
     for name in VARIABLES {
         for word in unquote(variables.get(name)).split_whitespace() {
             let place = variables.origin(word).unwrap_or(ConfigLocation::Flag(name));
+            if could_be_any_property(word) {
+                let what = format!(
+                    "a word of {name} is a command's output and could be any -D option, but the \
+                     script is not run; write the options into the script or the zoo.cfg, and \
+                     remove the command"
+                );
+                return Err(ConfigError::Refused { place, what });
+            }
             match unquote(word).strip_prefix("-D") {
                 Some(definition) => {
                     let source = if word.contains(UNKNOWN) {
@@ -77,12 +95,6 @@ pub(crate) fn from_environment(
                         PropertySource::Environment
                     };
                     found.push(property(&definition.replace(UNKNOWN, ""), place, source));
-                }
-                None if word.starts_with(UNKNOWN) => {
-                    builder.warn(format!(
-                        "{place}: ignoring the part of {name} that is a command's output: the \
-                         script is not run"
-                    ));
                 }
                 None if unquote(word).starts_with("-javaagent:") => builder.warn(format!(
                     "{place}: ignoring -javaagent: there is no JVM. For Prometheus, use /metrics \
@@ -94,6 +106,14 @@ pub(crate) fn from_environment(
         }
     }
     Ok(found)
+}
+
+/// Whether too little of the start of a JVM option is known to tell which setting it changes. It
+/// could request a protection.
+fn could_be_any_property(word: &str) -> bool {
+    word.trim_start_matches(['"', '\''])
+        .split_once(UNKNOWN)
+        .is_some_and(|(known, _)| "-Dzookeeper.".starts_with(known))
 }
 
 /// Returns the properties of `-D` flags, each given as `key=value`.

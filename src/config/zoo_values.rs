@@ -52,6 +52,7 @@ fn boolean_syntax(key: &str) -> Option<BooleanSyntax> {
         | "admin.snapshot.enabled"
         | "allowSaslFailedClients"
         | "client.portUnification"
+        | "datadir.autocreate"
         | "enforceQuota"
         | "extendedTypesEnabled"
         | "readonlymode.enabled" => BooleanSyntax::Lenient,

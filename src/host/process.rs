@@ -1,6 +1,9 @@
-//! The CPU affinity and the open file limit of this process, and the lifetime of its children.
+//! The CPU affinity, the open file limit and the visible command line of this process, and the
+//! lifetime of its children.
 
+use crate::password_options::password_start;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::ffi::{CStr, CString, c_char, c_int};
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -74,6 +77,39 @@ pub fn die_with_parent(command: &mut Command) {
             }
             Ok(())
         });
+    }
+}
+
+/// The C library calls the functions in this section before `main`. glibc passes them the
+/// arguments of `main`.
+#[cfg(target_env = "gnu")]
+#[used]
+#[unsafe(link_section = ".init_array")]
+static HIDE_PASSWORDS: unsafe extern "C" fn(c_int, *mut *mut c_char) = hide_passwords;
+
+/// Overwrites the passwords in the command line that `ps` shows to every user. `argv` then points
+/// to intact copies, so `std::env::args` still returns what the user typed.
+///
+/// # Safety
+///
+/// The arguments must be those of `main`, and no other thread may run.
+unsafe extern "C" fn hide_passwords(argc: c_int, argv: *mut *mut c_char) {
+    // SAFETY: `argv` holds `argc` pointers, which a program may change.
+    let words = unsafe { std::slice::from_raw_parts_mut(argv, argc as usize) };
+    let mut previous = CString::default();
+    for pointer in words {
+        // SAFETY: each of them points to a terminated string.
+        let word = unsafe { CStr::from_ptr(*pointer) }.to_owned();
+        if let Some(start) = password_start(previous.as_bytes(), word.as_bytes()) {
+            let visible = std::mem::replace(pointer, word.clone().into_raw());
+            // SAFETY: the string is writable, and `start` is not beyond its end.
+            unsafe {
+                visible
+                    .add(start)
+                    .write_bytes(b'*', word.count_bytes() - start)
+            };
+        }
+        previous = word;
     }
 }
 

@@ -251,6 +251,7 @@ pub(crate) fn feed_config(config: &Settings, plan: &ResourcePlan) -> FeedConfig 
     FeedConfig {
         buffer_bytes,
         always_buffer: config.feed.always_buffer || config.watch.replay,
+        is_history_open: config.feed.open_history,
     }
 }
 

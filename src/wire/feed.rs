@@ -40,6 +40,12 @@ pub struct FeedPosition {
 }
 
 impl FeedPosition {
+    /// Whether the position says no more than its zxid, so that anybody could have constructed it.
+    /// A history starts with the chain 0.
+    pub fn is_guessable(&self) -> bool {
+        self.chain == 0
+    }
+
     fn encode(&self, out: &mut Vec<u8>) {
         for field in [self.cluster, self.zxid.0, self.chain] {
             write_i64(out, field as i64);
@@ -153,6 +159,9 @@ pub struct FeedFilter {
     /// Precedes a data change or a deletion with the node as it was before, as an `Existing` change
     /// in the same group.
     pub with_previous: bool,
+    /// Delivers only the nodes whose ACL has a `digest` entry that lets the consumer read them,
+    /// also in a snapshot.
+    pub only_own: bool,
 }
 
 impl FeedFilter {
@@ -206,6 +215,7 @@ impl<'a> FeedSelection<'a> {
                 kinds: read_unsigned(r)?,
                 omits_data: r.bool()?,
                 with_previous: r.bool()?,
+                only_own: !r.rest().is_empty() && r.bool()?,
             },
         })
     }
@@ -224,6 +234,9 @@ impl<'a> FeedSelection<'a> {
         write_i32(out, self.filter.kinds as i32);
         write_bool(out, self.filter.omits_data);
         write_bool(out, self.filter.with_previous);
+        if self.filter.only_own {
+            write_bool(out, true);
+        }
         end_frame(out, mark);
     }
 }
@@ -421,8 +434,10 @@ pub struct FeedGroup<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FeedError {
     #[error(
-        "the position is too old: this server has only the changes after zxid {oldest}; start \
-         from a snapshot, or see its log if it lacks the memory or disk space for older ones"
+        "the position is too old: this server offers only the changes after zxid {oldest}. From a \
+         bare zxid, changes older than the maximum session timeout need operator rights or \
+         feed.open_history=true. The server's log says if it lacks the memory or disk space for \
+         older ones"
     )]
     TooOld { oldest: Zxid },
     #[error("the tree was restored from a backup at zxid {at}, after the position")]
@@ -674,6 +689,7 @@ mod tests {
             kinds: 6,
             omits_data: false,
             with_previous: true,
+            only_own: false,
         };
         let selection = FeedSelection {
             params,

@@ -70,4 +70,7 @@ class PositionLost(FeedError):
         self.reason = reason
 
     def __str__(self) -> str:
-        return f"the position is lost ({self.reason}); start again with a snapshot"
+        text = f"the position is lost ({self.reason}); start again with a snapshot"
+        if self.reason == "too_old":
+            text += ". From a bare zxid, changes older than the maximum session timeout need operator rights or feed.open_history=true"
+        return text

@@ -24,12 +24,7 @@ use std::sync::{Arc, Mutex};
 /// The request that a response belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum FeedSent {
-    Write {
-        key: u32,
-        label: i32,
-    },
-    /// Learns the zxid from which a consumer will catch up.
-    Sync,
+    Write { key: u32, label: i32 },
     Start,
 }
 
@@ -37,7 +32,7 @@ pub(crate) enum FeedSent {
 pub(crate) struct FeedShared {
     history: WriteHistory,
     consumers: u32,
-    /// Consumers start their feeds only after the last write.
+    /// Consumers read their feeds only after the last write.
     catches_up: bool,
     /// Writers that have not finished.
     writers: AtomicU32,
@@ -128,12 +123,15 @@ impl Feed {
 
     /// Starts or resumes the feed of a consumer.
     fn start_feed(&self, handle: &mut Handle<'_>) {
-        let start = self.consumers[handle.index - self.writers.len()].start;
+        let consumer = &self.consumers[handle.index - self.writers.len()];
+        // The first marker uses up this credit, so a consumer that will catch up later gets only
+        // its position.
+        let is_waiting = self.shared.catches_up && consumer.catching_up_ns.is_none();
         let params = FeedParams {
             path: &self.shared.history.paths.root,
             recursive: true,
-            start,
-            credit_bytes: 0,
+            start: consumer.start,
+            credit_bytes: if is_waiting { 1 } else { 0 },
             progress_ms: 0,
         };
         let timing = OpTiming {
@@ -208,21 +206,8 @@ impl Workload for Feed {
         else {
             return;
         };
-        if !catches_up || consumer.catching_up_ns.is_some() {
+        if !catches_up || consumer.catching_up_ns.is_some() || consumer.start == FeedStart::Now {
             self.start_feed(handle);
-        } else if consumer.start == FeedStart::Now {
-            // A feed would make the server buffer the changes in memory.
-            let timing = OpTiming {
-                due_ns: handle.now_ns,
-                begun_ns: handle.now_ns,
-            };
-            handle.send(
-                &Request::Sync {
-                    path: self.shared.history.paths.root.as_str().into(),
-                },
-                FeedSent::Sync,
-                timing,
-            );
         }
     }
 
@@ -303,14 +288,8 @@ impl Workload for Feed {
                 let violation = handle.bad_code(&format!("write of key {key}"), code);
                 handle.failed(violation);
             }
-            (FeedSent::Sync, Code::OK) => {
-                let zxid = handle.session.ticket().last_zxid.into();
-                self.consumer(handle.index)
-                    .expect("only consumers send a sync")
-                    .start = FeedStart::Zxid(zxid);
-            }
             (FeedSent::Start, Code::OK) => {}
-            (FeedSent::Sync | FeedSent::Start, code) => {
+            (FeedSent::Start, code) => {
                 let violation = handle.bad_code("cannot start a change feed", code);
                 self.fail_consumer(handle, violation);
             }

@@ -13,6 +13,7 @@ image:
   pullSecrets: []
 
 # Server settings by their dotted names, such as `log.format: json`. They override the chart's own. A change restarts the pods.
+# The chart stores the passwords among them in a Secret.
 settings: {}
 
 # A Secret with the keys `peer-secret` (at least 32 bytes) and `super-password`. If empty, the chart generates one. Tools that render

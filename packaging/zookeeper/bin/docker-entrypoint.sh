@@ -58,10 +58,13 @@ print_configuration() {
     printf '%s\n' "${lists[@]}"
 }
 
-# create FILE TEXT: writes a file that does not exist yet. A container that is killed meanwhile leaves no partial file.
+# create FILE TEXT: writes a file that does not exist yet. A container that is killed meanwhile leaves no partial file. Other users cannot
+# read one that has a password.
 create() {
     [[ ! -f $1 ]] || return 0
     [[ -w ${1%/*} ]] || fail "cannot create $1: user $EUID cannot write to ${1%/*}; mount the file, or a writable volume there"
+    : >"$1.new"
+    [[ ! ${2,,} =~ (password|digest)= ]] || chmod o= "$1.new"
     printf '%s\n' "$2" >"$1.new"
     sync "$1.new"
     mv "$1.new" "$1"

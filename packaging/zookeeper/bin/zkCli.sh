@@ -20,6 +20,8 @@ while [[ ${1:-} = -* ]]; do
     shift 2 || fail "$usage"
 done
 export_client_properties "${CLIENT_JVMFLAGS:-}" "${JVMFLAGS:-}"
+# ZooKeeper's client sets a hard quota whether or not the server enforces it.
+export FALCONER_FORCE_QUOTA=true
 # The login of Bitnami's image.
 if is_on "${ZOO_ENABLE_AUTH:-}" && [[ -n ${ZOO_CLIENT_USER:-} ]]; then
     [[ -z ${ZOO_CLIENT_PASSWORD_FILE:-} ]] || ZOO_CLIENT_PASSWORD=$(<"$ZOO_CLIENT_PASSWORD_FILE")

@@ -21,7 +21,7 @@ load() {
 
 is_wildcard() { [[ $1 = 0.0.0.0 || $1 = :: ]]; }
 
-# ZooKeeper's AdminServer listens on all addresses, and HTTP probes depend on that. Falconer's also gives access to the tree, so it gets
+# ZooKeeper's AdminServer listens on all addresses, and HTTP probes depend on that. Falconer's also shows sessions and paths, so it gets
 # this default only if the client port is already open on all addresses without TLS.
 open_admin_port() {
     local profile

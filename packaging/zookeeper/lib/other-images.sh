@@ -187,7 +187,8 @@ check_existing() {
     local line key
     while IFS= read -r line; do
         key=${line%%=*}
-        if [[ -n $line ]] && ! grep -qxF -- "$line" "$1"; then
+        # The line may have a password, which `ps` would show in an argument.
+        if [[ -n $line ]] && ! grep -qxFf - "$1" <<<"$line"; then
             [[ ! $key =~ ^(server|group)\. && ! ${key^^} =~ $MEMBERSHIP_OR_SECURITY ]] ||
                 fail "the variables set $key, but $1 exists and differs; remove one of them"
             warn "the variable for $key has no effect, because $1 exists"

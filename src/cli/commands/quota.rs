@@ -12,7 +12,10 @@ use falconer_wire::create_mode::CreateMode;
 use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
 use serde::Serialize;
 use std::io::Write;
+use std::time::Duration;
 
+/// Longest wait for a server's status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 const QUOTA_ROOT: &str = "/zookeeper/quota";
 const LIMITS: &str = "zookeeper_limits";
 const STATS: &str = "zookeeper_stats";
@@ -24,8 +27,6 @@ const UNLIMITED: QuotaValues = QuotaValues {
 };
 
 /// Set a quota on the node count and data size of a subtree.
-///
-/// The limits apply only if the server has enforceQuota (features.enforce_quota) set.
 #[derive(Args, Debug)]
 #[group(id = "limits", required = true, multiple = true, args = ["nodes", "bytes", "nodes_hard", "bytes_hard"])]
 pub struct SetQuota {
@@ -44,14 +45,25 @@ pub struct SetQuota {
     /// Hard limit on the data size in bytes; the server rejects writes above it.
     #[arg(short = 'B', value_name = "N")]
     bytes_hard: Option<i64>,
+    /// Set a hard limit even if a server says that it does not enforce quotas.
+    #[arg(long, env = "FALCONER_FORCE_QUOTA", hide_env_values = true)]
+    force: bool,
 }
 
 impl RunCommand for SetQuota {
     fn run(
         &self,
         connection: &mut ClientConnection,
-        _: &mut CommandOutput,
+        out: &mut CommandOutput,
     ) -> Result<(), CliError> {
+        let sets_hard_limit = [self.nodes_hard, self.bytes_hard]
+            .into_iter()
+            .flatten()
+            .any(|limit| limit >= 0);
+        // ZooKeeper's zkCli does not ask.
+        if sets_hard_limit && !self.force && !out.zkcli {
+            ensure_enforced(connection)?;
+        }
         ensure_not_nested(connection, &self.path)?;
         connection.call(
             &Request::Exists {
@@ -263,6 +275,27 @@ fn write(
         }
     }
     Ok(())
+}
+
+/// Fails if a server says that it ignores quotas. The leader checks them, and any server may lead
+/// later. ZooKeeper says nothing.
+fn ensure_enforced(connection: &ClientConnection) -> Result<(), CliError> {
+    let servers = connection.survey(STATUS_TIMEOUT).servers;
+    let ignoring = servers.iter().find(|server| {
+        let enforces = server
+            .status
+            .as_ref()
+            .and_then(|status| status.enforces_quotas);
+        enforces == Some(false)
+    });
+    match ignoring {
+        Some(server) => Err(CliError::Failed(format!(
+            "{} would ignore a hard limit: set enforceQuota=true (features.enforce_quota) on \
+             every server, or pass --force to store the limit anyway",
+            server.address
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Fails if an ancestor or descendant has a quota. Only the innermost of nested quotas applies,

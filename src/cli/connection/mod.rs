@@ -16,7 +16,9 @@ use driver::{CallId, ReaderMessage, SessionDriver};
 use falconer_admin::report::EnsembleReport;
 use falconer_client::address::split_chroot;
 use falconer_client::blocking::dial::{CLOSE_TIMEOUT, Dialer};
+use falconer_client::blocking::saved_passwords::PasswordsWithheld;
 use falconer_client::{ClientReply, PendingRequest};
+use falconer_runtime::logging::{stderr_line};
 use falconer_runtime::survey::{SurveyOptions, survey, survey_patiently};
 use falconer_wire::code::Code;
 use falconer_wire::extension::{ChildrenPageRequest, ExtensionRequest};
@@ -25,8 +27,8 @@ use falconer_wire::request::{MultiOps, Request};
 use falconer_wire::response::Response;
 use signal_hook::iterator::Signals;
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// Receiving this much shows that a response is arriving, because pings take far less.
@@ -103,8 +105,24 @@ impl OwnedReply {
     }
 }
 
+/// Returns the settings for connecting to `servers`, and tells the user if they lack saved
+/// passwords.
+pub(crate) fn access_to(servers: &str, access: &ClientSettings) -> ClientSettings {
+    // A command may open many sessions.
+    static REPORTED: Mutex<Vec<PasswordsWithheld>> = Mutex::new(Vec::new());
+
+    let (permitted, withheld) = access.for_servers(servers);
+    let mut reported = REPORTED.lock().expect("lock poisoned");
+    if let Some(withheld) = withheld.filter(|withheld| !reported.contains(withheld)) {
+        stderr_line!("{withheld}");
+        reported.push(withheld);
+    }
+    permitted
+}
+
 /// A client session, which may span several TCP connections.
 pub struct ClientConnection {
+    /// Includes the saved passwords that this session's servers do not get.
     access: ClientSettings,
     driver: Arc<SessionDriver>,
     incoming: Receiver<ReaderMessage>,
@@ -120,7 +138,9 @@ impl ClientConnection {
         let (servers, chroot) = split_chroot(&access.server);
         let (sender, incoming) = mpsc::channel();
         let timeout = Duration::from_secs(timeout_s.into());
-        let driver = SessionDriver::start(Dialer::new(servers, access)?, chroot, timeout, sender)?;
+        let permitted = access_to(servers, access);
+        let driver =
+            SessionDriver::start(Dialer::new(servers, &permitted)?, chroot, timeout, sender)?;
         let mut connection = ClientConnection {
             access: access.clone(),
             driver,
@@ -129,10 +149,9 @@ impl ClientConnection {
             events: VecDeque::new(),
             has_pages: None,
         };
-        access
-            .auth
-            .iter()
-            .try_for_each(|auth| connection.authenticate(auth))?;
+        for auth in &permitted.auth {
+            connection.send_credentials(auth)?;
+        }
         Ok(connection)
     }
 
@@ -210,6 +229,13 @@ impl ClientConnection {
 
     /// Adds an identity, `scheme:credentials`.
     pub fn authenticate(&mut self, auth: &str) -> Result<(), CliError> {
+        self.send_credentials(auth)?;
+        // For further sessions and for the admin port.
+        self.access.add_auth(auth);
+        Ok(())
+    }
+
+    fn send_credentials(&mut self, auth: &str) -> Result<(), CliError> {
         let (scheme, credentials) = auth
             .split_once(':')
             .ok_or_else(|| CliError::Usage("--auth: expected SCHEME:CREDENTIALS".into()))?;
@@ -222,10 +248,6 @@ impl ClientConnection {
             .state()
             .session
             .add_credentials(scheme, credentials);
-        // For further sessions and for the admin port.
-        if !self.access.auth.iter().any(|known| known == auth) {
-            self.access.auth.push(auth.into());
-        }
         Ok(())
     }
 

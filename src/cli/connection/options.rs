@@ -48,9 +48,11 @@ impl ConnectOptions {
     pub fn access(&self) -> Result<ClientSettings, CliError> {
         let mut access = self.tls.access()?;
         access.server = self.server.clone().unwrap_or(access.server);
-        access.sasl = self.sasl.clone().or(access.sasl);
+        if let Some(login) = &self.sasl {
+            access.set_sasl(login.clone());
+        }
         if !self.auth.is_empty() {
-            access.auth = self.auth.iter().map(|auth| auth.0.clone()).collect();
+            access.set_auth(self.auth.iter().map(|auth| auth.0.clone()).collect());
         }
         Ok(access)
     }

@@ -136,8 +136,8 @@ impl<'a> FeedHandler<'a> {
                 FeedEvent::Changes {
                     time_ms, changes, ..
                 } => {
-                    // A feed that starts now or at a zxid may have no position before its first
-                    // transaction.
+                    // Releases up to 0.7.0 may send no position before the first transaction. They
+                    // accept a bare zxid of any age.
                     let before = previous.map_or_else(
                         || position.zxid.previous().to_string(),
                         |previous| previous.to_string(),

@@ -4,7 +4,7 @@ use super::checkpoint::{Checkpoint, Unfinished};
 use super::follow::{FeedHandler, feed_error};
 use super::process_tree::{ProcessTree, was_killed};
 use super::{ChildProgram, HoldCommand, hold_in_session, retry_on_disconnect, supervisor};
-use crate::connection::{ClientConnection, ConnectOptions, FeedOptions, SessionEvent};
+use crate::connection::{ClientConnection, ConnectOptions, FeedOptions, SessionEvent, access_to};
 use crate::error::CliError;
 use crate::output::CommandOutput;
 use crate::{path, watch};
@@ -40,7 +40,8 @@ pub struct WatchArgs {
     #[arg(short = '1', long)]
     once: bool,
     /// Follow the change feed from: now, snapshot (the existing nodes first), a zxid or a position
-    /// (the changes after it).
+    /// (the changes after it). From a zxid, only operators get changes older than the maximum
+    /// session timeout.
     #[arg(long, value_name = "START", value_parser = parse_feed_start)]
     from: Option<FeedStart>,
     /// Record each finished change in this file. If the file exists, continue from there instead of
@@ -98,8 +99,9 @@ impl HoldCommand for WatchArgs {
 
 impl WatchArgs {
     fn follow(&self) -> Result<u8, CliError> {
-        let options =
-            FeedOptions::with_access(self.connect.access()?, &self.path).recursive(self.recursive);
+        let access = self.connect.access()?;
+        let access = access_to(&access.server, &access);
+        let options = FeedOptions::with_access(access, &self.path).recursive(self.recursive);
         let options = options.timeout(Duration::from_secs(self.connect.timeout_s().into()));
         let path = options
             .full_path()

@@ -5,12 +5,15 @@
 //! passwords that other users can read.
 
 use super::error::CliError;
+use super::saved_passwords::{PasswordsWithheld, SavedPasswords};
 use crate::config::password::is_open;
 use crate::config::properties::java_properties;
 use crate::config::{jaas, text_file};
 use crate::{Password, SaslLogin, TlsError, TlsSettings};
 use falconer_auth::tls::{KeyStore, skip_host_verification};
 use rustls::ClientConfig;
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{MapAccess, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -29,6 +32,8 @@ pub struct ClientSettings {
     /// Credentials such as `digest:user:password`.
     pub auth: Vec<String>,
     pub sasl: Option<SaslLogin>,
+    /// Those of `auth` and `sasl` that [`ClientSettings::for_servers`] restricts.
+    pub saved: SavedPasswords,
     /// Trust store and client certificate. TLS is used only if there is a trust store.
     pub tls: TlsSettings,
     /// False if a trusted certificate need not name the server.
@@ -64,6 +69,7 @@ impl Default for ClientSettings {
             http: None,
             auth: Vec::new(),
             sasl: None,
+            saved: SavedPasswords::default(),
             tls: TlsSettings::default(),
             verifies_host: true,
         }
@@ -79,6 +85,7 @@ struct ClientFile {
     #[serde(deserialize_with = "secrets")]
     auth: Vec<String>,
     tls: ClientFileTls,
+    #[serde(deserialize_with = "sasl_section")]
     sasl: ClientFileSasl,
 }
 
@@ -117,6 +124,29 @@ fn secret<'de, D: Deserializer<'de>>(value: D) -> Result<Option<String>, D::Erro
 fn secrets<'de, D: Deserializer<'de>>(value: D) -> Result<Vec<String>, D::Error> {
     Deserialize::deserialize(value)
         .map_err(|_| serde::de::Error::custom("expected a list of strings"))
+}
+
+/// Like [`secret`], for `sasl = "USER:PASSWORD"`, which looks like the option `--sasl`.
+fn sasl_section<'de, D: Deserializer<'de>>(value: D) -> Result<ClientFileSasl, D::Error> {
+    struct Section;
+
+    impl<'de> Visitor<'de> for Section {
+        type Value = ClientFileSasl;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("the keys sasl.user and sasl.password")
+        }
+
+        fn visit_str<E: serde::de::Error>(self, _: &str) -> Result<ClientFileSasl, E> {
+            Err(E::invalid_type(Unexpected::Other("string"), &self))
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, keys: A) -> Result<ClientFileSasl, A::Error> {
+            ClientFileSasl::deserialize(MapAccessDeserializer::new(keys))
+        }
+    }
+
+    value.deserialize_map(Section)
 }
 
 fn usage(error: impl fmt::Display) -> CliError {
@@ -173,6 +203,9 @@ impl ClientSettings {
                 .map_err(|why| usage(format!("{}: {why}", file.display())))?,
             ..ClientSettings::default()
         };
+        if let Some(servers) = &server {
+            access.saved = SavedPasswords::new(file, servers, &access.auth, access.sasl.as_ref());
+        }
         access.names_server = server.is_some();
         access.server = server.unwrap_or(access.server);
         access.http = http;
@@ -228,6 +261,41 @@ impl ClientSettings {
             access.sasl = Some(login.map_err(|why| usage(format!("{} {why}", logins.display())))?);
         }
         Ok(access)
+    }
+
+    /// Replaces the file's `auth` with credentials that the user has given for this command.
+    pub fn set_auth(&mut self, auth: Vec<String>) {
+        self.auth = auth;
+        self.saved.auth.clear();
+    }
+
+    /// Like [`ClientSettings::set_auth`], for the SASL login.
+    pub fn set_sasl(&mut self, login: SaslLogin) {
+        self.sasl = Some(login);
+        self.saved.sasl = None;
+    }
+
+    /// Adds credentials that the user has given for this command.
+    pub fn add_auth(&mut self, auth: &str) {
+        self.saved.auth.retain(|saved| saved != auth);
+        if !self.auth.iter().any(|known| known == auth) {
+            self.auth.push(auth.into());
+        }
+    }
+
+    /// Returns the settings for connecting to `servers`. They lack the file's passwords unless the
+    /// file names all of those hosts, so that a session has the same identities on each.
+    pub fn for_servers(&self, servers: &str) -> (ClientSettings, Option<PasswordsWithheld>) {
+        let mut access = self.clone();
+        let Err(withheld) = self.saved.check(servers) else {
+            return (access, None);
+        };
+        access.auth.retain(|auth| !self.saved.auth.contains(auth));
+        access
+            .sasl
+            .take_if(|login| self.saved.sasl.as_ref() == Some(login));
+        let has_changed = access.auth != self.auth || access.sasl != self.sasl;
+        (access, has_changed.then_some(withheld))
     }
 
     /// Returns `None` if TLS is not configured.
@@ -361,6 +429,10 @@ mod tests {
             (
                 "[sasl]\npassword = 1234\n",
                 "client.toml:2: expected a string in quotes",
+            ),
+            (
+                "sasl = 'bob:secret'\n",
+                "client.toml:1: invalid type: string, expected the keys sasl.user",
             ),
             ("[tls\n", "client.toml:1: "),
             (

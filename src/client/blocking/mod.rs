@@ -7,4 +7,5 @@ pub mod error;
 pub mod four_letters;
 pub mod login;
 #[cfg(feature = "clap")]
+pub mod saved_passwords;
 pub mod tls_options;

@@ -1,14 +1,18 @@
-//! The TLS options of the client commands.
+//! The TLS options of the client commands, and the parsers of options that take a password.
 
 pub use crate::address::host;
 
 use super::access::ClientSettings;
 use super::error::CliError;
-use crate::Password;
-use clap::Args;
+use crate::{Password, SaslLogin};
+use clap::builder::{TypedValueParser, ValueParserFactory};
+use clap::error::{ContextKind, ContextValue};
+use clap::{Arg, Args, Command};
 use rustls::ClientConfig;
 use std::convert::Infallible;
+use std::ffi::OsStr;
 use std::path::PathBuf;
+use std::str::FromStr;
 use std::sync::Arc;
 
 /// TLS options and the client configuration file.
@@ -128,4 +132,36 @@ impl TlsOptions {
 /// Parses an option into a type that does not print.
 pub fn password(text: &str) -> Result<Password, Infallible> {
     Ok(Password(text.into()))
+}
+
+/// Parses `--sasl`. An error omits the value, which may be a password without its user.
+#[derive(Clone)]
+pub struct SaslLoginParser;
+
+impl TypedValueParser for SaslLoginParser {
+    type Value = SaslLogin;
+
+    fn parse_ref(
+        &self,
+        command: &Command,
+        option: Option<&Arg>,
+        value: &OsStr,
+    ) -> Result<SaslLogin, clap::Error> {
+        let parsed = SaslLogin::from_str.parse_ref(command, option, value);
+        parsed.map_err(|mut error| {
+            error.insert(
+                ContextKind::InvalidValue,
+                ContextValue::String("***".into()),
+            );
+            error
+        })
+    }
+}
+
+impl ValueParserFactory for SaslLogin {
+    type Parser = SaslLoginParser;
+
+    fn value_parser() -> SaslLoginParser {
+        SaslLoginParser
+    }
 }

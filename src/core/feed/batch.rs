@@ -155,6 +155,18 @@ impl ChangeBatch {
         }
     }
 
+    /// Returns the position before the transaction `zxid` of this batch.
+    pub(crate) fn position_before(&self, zxid: Zxid) -> FeedPosition {
+        if zxid == self.first_zxid {
+            self.start
+        } else {
+            FeedPosition {
+                zxid: zxid.previous(),
+                ..self.end
+            }
+        }
+    }
+
     /// Returns the change as it is sent to consumers.
     #[inline]
     pub(crate) fn encoded(&self, change: &RecordedChange) -> &[u8] {

@@ -11,7 +11,7 @@ use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::feed::FeedPosition;
 use falconer_wire::limits::SMALL_SHARE;
 use falconer_wire::zxid::Zxid;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard};
 
 /// The queue for the change files may hold this much even if the buffer is smaller. Both hold the
@@ -19,14 +19,18 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard};
 const QUEUE_BYTES_MIN: usize = 8 << 20;
 /// The readers that look ahead may take as much memory as the buffer, and at least this much.
 const LOOK_AHEAD_BYTES_MIN: usize = 8 << 20;
+/// Precision of [`FeedHub::wall_ms`].
+const CLOCK_DRIFT_MS_MAX: u64 = 50;
 
-/// Settings of the buffer of recent changes.
+/// Settings of the change feed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FeedConfig {
     /// Memory for recent changes. All shards share the same copies.
     pub buffer_bytes: usize,
     /// Record changes even if the ensemble has never had a consumer.
     pub always_buffer: bool,
+    /// Every consumer may read old changes from a bare zxid: see `age_limit`.
+    pub is_history_open: bool,
 }
 
 impl Default for FeedConfig {
@@ -34,6 +38,7 @@ impl Default for FeedConfig {
         FeedConfig {
             buffer_bytes: 16 << 20,
             always_buffer: false,
+            is_history_open: false,
         }
     }
 }
@@ -78,6 +83,8 @@ pub struct FeedHub {
     pub(super) config: FeedConfig,
     is_disabled: AtomicBool,
     is_activated: AtomicBool,
+    /// The Unix time at which the server's monotonic clock was 0.
+    clock_start_ms: AtomicI64,
     copy_bytes_max: OnceLock<usize>,
     range: Mutex<RecordedRange>,
     /// Locked for writing only for the few batches that add to it, so readers rarely delay the
@@ -115,6 +122,25 @@ impl FeedHub {
 
     pub(crate) fn is_enabled(&self) -> bool {
         !self.is_disabled.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_history_open(&self) -> bool {
+        self.config.is_history_open
+    }
+
+    /// Relates the monotonic clock to the wall clock, which shards do not read.
+    #[inline]
+    pub(crate) fn set_clock(&self, now_ms: u64, wall_ms: i64) {
+        let start_ms = wall_ms - now_ms as i64;
+        // A store in every iteration would evict the cache line from the shards.
+        if start_ms.abs_diff(self.clock_start_ms.load(Ordering::Relaxed)) > CLOCK_DRIFT_MS_MAX {
+            self.clock_start_ms.store(start_ms, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the Unix time at the monotonic time `now_ms`.
+    pub(crate) fn wall_ms(&self, now_ms: u64) -> i64 {
+        self.clock_start_ms.load(Ordering::Relaxed) + now_ms as i64
     }
 
     /// Records every batch that the pipeline begins to apply from now on.

@@ -14,6 +14,7 @@
 //! no-op, and every member that sees it records from then on.
 
 mod access;
+mod age_limit;
 mod archive;
 mod backfill;
 mod batch;
@@ -28,6 +29,7 @@ mod subtree;
 mod watermarks;
 
 pub(crate) use access::ChangeAccess;
+pub(crate) use age_limit::AgeLimit;
 pub(crate) use archive::ArchiveOutcome;
 pub use archive::{ArchiveRead, ArchiveReply, ArchiveSource, FeedArchive};
 pub use backfill::{Backfill, BackfillHost};

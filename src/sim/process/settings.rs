@@ -169,6 +169,8 @@ pub(super) fn feed_config(settings: &ProcessSettings) -> FeedConfig {
     FeedConfig {
         buffer_bytes: *rng.pick(&[0, 4 << 10, 32 << 10, 16 << 20]),
         always_buffer: settings.has_consumers && rng.chance(60),
+        // The checker expects that only a lack of history ends a feed as too old.
+        is_history_open: true,
     }
 }
 

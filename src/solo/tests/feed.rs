@@ -264,6 +264,7 @@ fn deletions_beyond_the_index_of_acls_end_no_feed_and_reveal_nothing() {
         feed: Arc::new(FeedHub::new(FeedConfig {
             buffer_bytes: 1 << 20,
             always_buffer: true,
+            ..FeedConfig::default()
         })),
         ..ScenarioSetup::default()
     });

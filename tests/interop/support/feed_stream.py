@@ -6,8 +6,9 @@ import json
 
 
 class Stream:
-    def __init__(self, server, query, headers=None):
-        self.connection = http.client.HTTPConnection("127.0.0.1", server.settings["admin.serverPort"], timeout=20)
+    def __init__(self, server, query, headers=None, source="127.0.0.1"):
+        port = server.settings["admin.serverPort"]
+        self.connection = http.client.HTTPConnection("127.0.0.1", port, timeout=20, source_address=(source, 0))
         self.connection.request("GET", f"/api/feed?{query}", headers=headers or {})
         self.response = self.connection.getresponse()
         assert (self.response.status, self.response.headers["Content-Type"]) == (200, "text/event-stream"), self.response.read()

@@ -3,7 +3,8 @@ set -euo pipefail
 
 # The settings are part of the pod, so a change reaches it only in its turn. The server list is not, so scaling restarts no pod.
 config=/dev/shm/falconer.toml
-printf '%s\n' "$CHART_SETTINGS" >$config
+(umask 077 && printf '%s\n' "$CHART_SETTINGS" >$config)
+[[ ! -e /run/falconer/passwords/settings.toml ]] || cat /run/falconer/passwords/settings.toml >>$config
 sed -n '/^\[\[ensemble.servers/,$p' /etc/falconer/falconer.toml >>$config
 
 # The super user's digests are computed here, because Helm has no function for them.

@@ -55,7 +55,30 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end }}
 {{- end }}
 
-{{/* The configuration without the server list, as TOML. */}}
+{{/*
+The passwords among the settings, as the data of a Secret in JSON. Each has a file that a `_file` setting names. sasl.super_password has no
+such setting, so serve.sh adds it to the configuration from settings.toml.
+*/}}
+{{- define "falconer.passwords" -}}
+{{- $files := dict -}}
+{{- range $key, $value := .Values.settings -}}
+{{- if eq $key "sasl.super_password" -}}
+{{- $_ := set $files "settings.toml" (printf "%s = %s\n" $key (toRawJson $value) | b64enc) -}}
+{{- else if and (hasSuffix "password" $key) $value -}}
+{{- $_ := set $files $key (toString $value | b64enc) -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $files -}}
+{{- end }}
+
+{{/* Counts the changes of the passwords, so that each restarts the pods. A checksum in the pod would let its readers test guesses. */}}
+{{- define "falconer.passwordsRevision" -}}
+{{- $installed := lookup "v1" "Secret" .Release.Namespace (printf "%s-passwords" (include "falconer.name" .)) -}}
+{{- $revision := dig "metadata" "annotations" "falconer-revision" "0" $installed | atoi -}}
+{{- eq (toJson $installed.data) (include "falconer.passwords" .) | ternary $revision (add1 $revision) -}}
+{{- end }}
+
+{{/* The configuration without the server list and the passwords, as TOML. */}}
 {{- define "falconer.settings" -}}
 {{- $fixed := dict
   "client.port" 2181
@@ -91,6 +114,15 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- range $key, $value := . -}}
 {{- $_ := set $settings $key $value -}}
 {{- end -}}
+{{- end -}}
+{{- range $key, $_ := .Values.settings -}}
+{{- if hasSuffix "password" $key -}}
+{{- $_ := unset $settings $key -}}
+{{- end -}}
+{{- end -}}
+{{- /* A file that the values name overrides the password, as in a configuration file. */ -}}
+{{- range $key, $_ := omit (include "falconer.passwords" . | fromJson) "settings.toml" -}}
+{{- $_ := merge $settings (dict (printf "%s_file" $key) (printf "/run/falconer/passwords/%s" $key)) -}}
 {{- end -}}
 {{- range $key, $value := $settings -}}
 {{ $key }} = {{ toRawJson $value }}

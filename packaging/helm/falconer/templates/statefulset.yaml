@@ -1,5 +1,6 @@
 {{- /* `helm upgrade --reuse-values` omits the values that the previous chart lacked. */ -}}
 {{- $stopTimeout := hasKey .Values "stopTimeoutSeconds" | ternary .Values.stopTimeoutSeconds 60 -}}
+{{- $passwords := include "falconer.passwords" . | fromJson -}}
 {{- include "falconer.checkVolumeSize" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -78,6 +79,10 @@ spec:
                   divisor: "1"
             - name: CHART_SETTINGS
               value: {{ include "falconer.settings" . | include "falconer.literal" }}
+            {{- if $passwords }}
+            - name: PASSWORDS_REVISION
+              value: {{ include "falconer.passwordsRevision" . | quote }}
+            {{- end }}
             - name: DIGEST_ALGORITHM
               value: {{ get .Values.settings "digest_auth.algorithm" | default "SHA1" | quote }}
             # For client commands in `kubectl exec`.
@@ -127,6 +132,11 @@ spec:
               mountPath: /etc/falconer
               readOnly: true
             {{- include "falconer.secretMounts" . | nindent 12 }}
+            {{- if $passwords }}
+            - name: passwords
+              mountPath: /run/falconer/passwords
+              readOnly: true
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -138,6 +148,12 @@ spec:
           configMap:
             name: {{ include "falconer.name" . }}
         {{- include "falconer.secretVolumes" . | nindent 8 }}
+        {{- if $passwords }}
+        - name: passwords
+          secret:
+            secretName: {{ include "falconer.name" . }}-passwords
+            defaultMode: 288
+        {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

@@ -309,6 +309,7 @@ impl Pipeline {
 
     /// Runs one loop iteration: orders the new requests and starts the next log write.
     pub fn run_iteration(&mut self, inputs: &mut impl PipelineInputs, now: ClockReading) {
+        self.feed.set_clock(now.ms, now.wall_ms);
         if self.is_busy() {
             // A batch that was sent ahead must not wait for the tree, or its wait counts as a lag
             // of the disk and deposes this leader.

@@ -6,7 +6,7 @@
 
 use super::readers::{Reader, ReaderQueue};
 use crate::conn_id::ConnId;
-use crate::feed::{ChangeBatch, ChangeCursor, LookAhead, SubtreeWalk};
+use crate::feed::{AgeLimit, ChangeBatch, ChangeCursor, LookAhead, SubtreeWalk};
 use crate::tree::path;
 use falconer_wire::feed::{FeedFilter, FeedPosition};
 use falconer_wire::limits::BATCH_TXNS_MAX;
@@ -118,6 +118,9 @@ pub(crate) struct Consumer {
     pub filter: FeedFilter,
     pub cursor: ChangeCursor,
     pub ahead: Option<Box<LookAhead>>,
+    pub age_limit: Option<AgeLimit>,
+    /// The consumer has neither named nor received a position.
+    pub lacks_position: bool,
     /// The rest of the snapshot, which precedes the cursor.
     pub snapshot: Option<SubtreeWalk>,
     /// Bytes that may still be sent. `i64::MAX` is never reduced.

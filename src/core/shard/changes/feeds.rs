@@ -5,12 +5,13 @@
 use super::consumers::{Consumer, FeedPaths, PATH_BYTES_MAX, PATHS_MAX};
 use super::readers::{Reader, ReaderWait, Readers};
 use crate::acl::identities::{AclResultCache, Identities};
-use crate::acl::perm;
+use crate::acl::schemes::OPERATOR;
+use crate::acl::{is_owner, perm};
 use crate::conn_id::ConnId;
 use crate::cost;
 use crate::feed::{
-    ArchiveRead, ChangeAccess, ChangeBatch, ChangeCursor, ChangeHistory, ReadCheck, ReaderScope,
-    RecordedChange, ScanOutcome, SubtreeWalk,
+    AgeLimit, ArchiveRead, ChangeAccess, ChangeBatch, ChangeCursor, ChangeHistory, ReadCheck,
+    ReaderScope, RecordedChange, ScanOutcome, SubtreeWalk,
 };
 use crate::shard::connection::conn::{ClientConn, ConnPhase, split_header};
 use crate::shard::context::ShardContext;
@@ -39,6 +40,15 @@ const SNAPSHOT_NODES_MAX: u64 = 1000;
 const MESSAGE_CAPACITY: usize = 32 << 10;
 /// Size of a change without its path and data.
 const CHANGE_BYTES: usize = 77;
+
+/// What a consumer gets of a node with a given ACL.
+#[derive(Clone, Copy)]
+struct AclChecks<'a> {
+    /// If not, the node's descendants are hidden too.
+    may_read: ReadCheck<'a>,
+    /// If not, the filter omits only this node.
+    is_wanted: ReadCheck<'a>,
+}
 
 impl Readers {
     /// Makes every member record changes before a feed starts. Returns false if the feed is
@@ -141,6 +151,8 @@ impl Readers {
             filter,
             cursor,
             ahead: None,
+            age_limit: age_limit(cx, &conn.ids, params.start),
+            lacks_position: matches!(params.start, FeedStart::Now | FeedStart::Zxid(_)),
             credit_bytes: if params.credit_bytes == 0 {
                 i64::MAX
             } else {
@@ -227,12 +239,18 @@ impl Readers {
         let room = room.min(consumer.credit_bytes as usize);
         let acl_cache = AclResultCache::default();
         let may_read = |acl: &[Acl]| acl_cache.permits(&cx.config.auth, acl, perm::READ, &conn.ids);
+        let only_own = consumer.filter.only_own;
+        let is_wanted = |acl: &[Acl]| !only_own || names_digest(acl, &conn.ids);
+        let checks = AclChecks {
+            may_read: &may_read,
+            is_wanted: &is_wanted,
+        };
         let message = &mut self.queue.scratch;
         message.reserve(MESSAGE_CAPACITY);
         let (outcome, changes) = if consumer.snapshot.is_some() {
             (
                 ScanOutcome::Paused,
-                encode_snapshot(consumer, &may_read, room, message, work),
+                encode_snapshot(consumer, checks, room, message, work),
             )
         } else {
             if consumer.is_idle {
@@ -241,7 +259,7 @@ impl Readers {
             encode_changes(
                 consumer,
                 &cx.history,
-                (&cx.state, &may_read),
+                (&cx.state, checks),
                 (room, cx.now_ms),
                 message,
                 work,
@@ -288,6 +306,32 @@ pub(crate) fn has_feed_position(cx: &ShardContext, frame: &[u8]) -> bool {
     matches!(start, Some(FeedStart::Position(at)) if at.cluster == cx.history.tip().cluster && at.zxid <= cx.state.applied())
 }
 
+/// Returns the limit for a consumer that may not read old changes from `start`.
+fn age_limit(cx: &ShardContext, ids: &Identities, start: FeedStart) -> Option<AgeLimit> {
+    let is_bare = match start {
+        FeedStart::Now | FeedStart::Snapshot => false,
+        FeedStart::Zxid(_) => true,
+        FeedStart::Position(position) => position.is_guessable(),
+    };
+    let root = cx.state.find(path::ROOT).expect("the root always exists");
+    let is_operator = ids.have(OPERATOR) || is_owner(cx.state.acl(root.acl_id()), ids);
+    let hub = cx.history.hub();
+    if !is_bare || is_operator || hub.is_history_open() {
+        return None;
+    }
+    let age_ms_max = i64::from(cx.config.session_timeout_ms_max);
+    Some(AgeLimit::new(hub.wall_ms(cx.now_ms) - age_ms_max))
+}
+
+/// Whether an entry for one of the `digest` identities in `ids` grants read permission.
+fn names_digest(acl: &[Acl], ids: &Identities) -> bool {
+    acl.iter().any(|entry| {
+        entry.perms & perm::READ != 0
+            && entry.scheme == "digest"
+            && ids.contain("digest", &entry.id)
+    })
+}
+
 /// Checks the paths, their ACLs and the watch limits.
 fn admit_feed(
     cx: &mut ShardContext,
@@ -329,7 +373,7 @@ fn admit_feed(
 /// Returns the number of nodes.
 fn encode_snapshot(
     consumer: &mut Consumer,
-    may_read: ReadCheck<'_>,
+    checks: AclChecks<'_>,
     room: usize,
     out: &mut Vec<u8>,
     work: &mut u64,
@@ -341,16 +385,19 @@ fn encode_snapshot(
     let mut paths = Vec::new();
     let mut bytes = 0;
     let mut visited = 0;
+    let mut is_wanted = false;
     while bytes < room
         && visited < SNAPSHOT_NODES_MAX
         && let Some(step) = walk.step(|node| {
             bytes += CHANGE_BYTES + if omits_data { 0 } else { node.data_bytes() };
-            may_read(view.acl(node.acl_id()))
+            let acl = view.acl(node.acl_id());
+            is_wanted = (checks.is_wanted)(acl);
+            (checks.may_read)(acl)
         })
     {
         visited += 1;
         bytes += step.as_ref().map_or(0, String::len);
-        paths.extend(step);
+        paths.extend(step.filter(|_| is_wanted));
     }
     *work += visited * cost::NODE;
     if visited == 0 {
@@ -387,14 +434,17 @@ fn seen_as(
     batch: &ChangeBatch,
     change: &RecordedChange,
     access: &ChangeAccess<'_>,
+    is_wanted: ReadCheck<'_>,
 ) -> Option<(FeedChangeKind, bool)> {
     let changed = batch.path(change);
     let top = consumer.paths.above(changed)?;
+    // The open ACL is recorded without entries.
+    let was_visible = |acl| {
+        access.could_read(batch, acl) && is_wanted(batch.acl(acl).map_or(&[], |acl| &acl[..]))
+    };
     let kind = match change.kind {
-        kind if access.could_read(batch, change.acl) => kind,
-        FeedChangeKind::AclChanged if access.could_read(batch, change.other_acl) => {
-            FeedChangeKind::Revoked
-        }
+        kind if was_visible(change.acl) => kind,
+        FeedChangeKind::AclChanged if was_visible(change.other_acl) => FeedChangeKind::Revoked,
         _ => return None,
     };
     if !consumer.filter.selects(kind) {
@@ -411,7 +461,7 @@ fn seen_as(
 fn encode_changes(
     consumer: &mut Consumer,
     history: &ChangeHistory,
-    (view, permits): (&TreeView, ReadCheck<'_>),
+    (view, checks): (&TreeView, AclChecks<'_>),
     (room, now_ms): (usize, u64),
     out: &mut Vec<u8>,
     work: &mut u64,
@@ -420,22 +470,43 @@ fn encode_changes(
     let mut cursor = consumer.cursor;
     let mut count = 0;
     let mut bytes = 0;
-    let mut incomplete = None;
     let mut ahead = consumer.ahead.take();
+    let mut age_limit = consumer.age_limit;
+    let mut refusal = None;
+    let mut first_position = None;
     let scope = ReaderScope {
         follows: &|path| consumer.paths.above(path).is_some(),
-        permits,
+        permits: checks.may_read,
     };
-    let (outcome, scanned) = history.scan(
+    let (mut outcome, scanned) = history.scan(
         (&mut cursor, &mut ahead),
         (view, scope),
         |batch, group, access| {
+            let seen_as = |change| seen_as(consumer, batch, change, access, checks.is_wanted);
+            let is_visible = || group.iter().any(|change| seen_as(change).is_some());
+            if let Some(limit) = &mut age_limit
+                && limit.is_old(group[0].time_ms)
+            {
+                if is_visible() {
+                    limit.withhold(group[0].zxid);
+                }
+                return true;
+            }
+            if let Some(Err(error)) = age_limit.take().map(AgeLimit::finish) {
+                refusal = Some(error);
+                return false;
+            }
+            // A consumer that fails in its first group needs a position to resume from.
+            if consumer.lacks_position && is_visible() {
+                first_position = Some(batch.position_before(group[0].zxid));
+                return false;
+            }
             let position = FeedPosition {
                 zxid: group[0].zxid,
                 ..batch.end
             };
             for change in group {
-                let Some((kind, is_readable)) = seen_as(consumer, batch, change, access) else {
+                let Some((kind, is_readable)) = seen_as(change) else {
                     continue;
                 };
                 let mut add = |sent: FeedChange<'_>| {
@@ -464,7 +535,9 @@ fn encode_changes(
                 } else if batch.lacks_data(change) {
                     *work += batch.changes.len() as u64 * cost::LOOKUP;
                     let Some(completed) = batch.completed(change, view) else {
-                        incomplete = Some(batch.end.zxid);
+                        refusal = Some(FeedError::TooOld {
+                            oldest: batch.end.zxid,
+                        });
                         return false;
                     };
                     add(completed);
@@ -481,16 +554,27 @@ fn encode_changes(
     );
     *work += scanned.work;
     consumer.ahead = ahead;
-    if let Some(oldest) = incomplete {
+    if outcome == ScanOutcome::CaughtUp {
+        refusal = age_limit.take().and_then(|limit| limit.finish().err());
+    }
+    consumer.age_limit = age_limit;
+    if let Some(error) = refusal {
         out.clear();
-        return (ScanOutcome::Failed(FeedError::TooOld { oldest }), 0);
+        return (ScanOutcome::Failed(error), 0);
+    }
+    if let Some(position) = first_position {
+        // The next scan visits that group again.
+        cursor = ChangeCursor::at(position);
+        outcome = ScanOutcome::Paused;
     }
     let reached = cursor.position.zxid;
     consumer.cursor = cursor;
     // A marker vouches for its position, so none is sent before the scan has found the cursor in
     // the history.
-    if count > 0 || (scanned.has_checked_cursor && consumer.is_progress_due(reached, now_ms)) {
+    let may_send_marker = scanned.has_checked_cursor && age_limit.is_none();
+    if count > 0 || (may_send_marker && consumer.is_progress_due(reached, now_ms)) {
         encoder.finish(cursor.position);
+        consumer.lacks_position = false;
         consumer.reported = Some(reached);
     } else {
         out.clear();

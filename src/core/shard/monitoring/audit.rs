@@ -15,6 +15,7 @@ use crate::handoff::message::SequencerResponse;
 use crate::id_map::IdMap;
 use crate::shard::connection::conn::ClientConn;
 use crate::tree::OpResult;
+use falconer_auth::digest_user::shown_user;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::operation::Operation;
@@ -359,7 +360,7 @@ fn users(ids: &[AuthId], bytes_max: usize) -> (String, bool) {
     let mut listed = String::new();
     for AuthId { scheme, id } in ids {
         let name = if scheme == "digest" {
-            id.split(':').next().unwrap_or("")
+            shown_user(id)
         } else {
             id
         };
@@ -451,7 +452,7 @@ fn format_acl(acl: &AclList<'_>) -> String {
     let mut text = String::new();
     for entry in acl.iter() {
         let id = if entry.scheme == "digest" {
-            entry.id.split(':').next().unwrap_or("")
+            shown_user(entry.id)
         } else {
             entry.id
         };

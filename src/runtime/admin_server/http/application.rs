@@ -55,6 +55,11 @@ impl ApplicationLogin {
         Some(ApplicationLogin(mechanism))
     }
 
+    /// Whether a wrong password keeps the session from opening. The `digest` scheme accepts any.
+    pub(super) fn is_verified(&self) -> bool {
+        matches!(self.0, Mechanism::Sasl(_))
+    }
+
     /// Makes a new session authenticate before it opens.
     pub(super) fn apply(&self, session: &mut SessionMachine<()>) -> Result<(), SessionError> {
         match &self.0 {

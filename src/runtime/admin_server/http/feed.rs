@@ -155,6 +155,12 @@ fn parse_query(call: &Call) -> Result<FeedQuery, String> {
         kinds: 0,
         omits_data: !switch("data", true)?,
         with_previous: switch("previous", false)?,
+        // Otherwise an invented password would give a stranger every world-readable node.
+        only_own: call.is_stranger
+            && call
+                .login
+                .as_ref()
+                .is_some_and(|login| !login.is_verified()),
     };
     for name in call.parameter("kinds").split_terminator(',') {
         let expected = || {

@@ -9,8 +9,9 @@ use axum::extract::Request;
 use axum::http::Method;
 use axum::http::header::{AUTHORIZATION, HOST, HeaderMap, ORIGIN};
 use axum::http::request::Parts;
-use falconer_admin::commands;
-use falconer_admin::web::{self, HttpResponse};
+use falconer_admin::{commands, web};
+use falconer_admin::web::{HttpResponse};
+use falconer_auth::digest_user::{shown_user};
 use falconer_config::rights::Right;
 use falconer_core::acl::identities::Identities;
 use falconer_core::acl::schemes::OPERATOR;
@@ -29,6 +30,8 @@ const NEEDS_HTTPS: &str = "Clients of this server must use TLS, so this route ne
 const NEEDS_LOGIN: &str = "Sign in to do this.";
 const NEEDS_CERTIFICATE: &str = "Sign in as an operator, or present a client certificate. The \
     admin port requests one only with admin.need_certificate.";
+const NEEDS_REMOTE_LOGIN: &str = "Sign in to read nodes from another host. A server allows it \
+    without credentials only with admin.anonymous_reads=true.";
 /// Stands for a path that the caller may not see.
 const PROTECTED: &str = "(protected)";
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -41,6 +44,9 @@ pub(super) struct Call {
     pub ids: Vec<AuthId>,
     /// With [`Right::Client`], an application's password, which is not verified yet.
     pub login: Option<ApplicationLogin>,
+    /// The caller is on another host and has no certificate, and the server neither enforces
+    /// authentication nor allows anonymous reads. An ACL entry for everyone does not include it.
+    pub is_stranger: bool,
     /// Without the `Authorization` header, so that no handler can print a credential.
     pub head: Parts,
     body: Mutex<Body>,
@@ -55,11 +61,16 @@ impl Call {
     ) -> Outcome<Call> {
         let (mut head, body) = request.into_parts();
         let credentials = head.headers.remove(AUTHORIZATION);
+        let is_stranger = !connection.peer.ip().is_loopback()
+            && !connection.has_certificate()
+            && !state.enforces_authentication
+            && !state.config.anonymous_reads;
         let mut call = Call {
             state,
             peer: connection.peer,
             ids: Vec::new(),
             login: None,
+            is_stranger,
             head,
             body: Mutex::new(body),
         };
@@ -82,6 +93,10 @@ impl Call {
             _ if needs_https => {
                 call.audit_denial();
                 return Err(call.refuse(HttpResponse::refusal(403, NEEDS_HTTPS)));
+            }
+            Right::Read | Right::Client if is_stranger && !has_credentials => {
+                call.audit_denial();
+                return Err(call.refuse(HttpResponse::refusal(401, NEEDS_REMOTE_LOGIN)));
             }
             Right::Client => {
                 return match call.identify_client(connection, credentials).await {
@@ -242,7 +257,7 @@ impl Call {
     pub(super) fn user(&self) -> &str {
         self.ids
             .iter()
-            .filter_map(|id| id.id.split(':').next())
+            .map(|id| shown_user(&id.id))
             .find(|name| !name.is_empty())
             .unwrap_or_default()
     }

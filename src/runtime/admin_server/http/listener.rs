@@ -69,6 +69,11 @@ impl Connection {
         self.chain.get().is_none() && !self.peer.ip().is_loopback()
     }
 
+    /// Whether the caller has presented a certificate, which the handshake has verified.
+    pub(super) fn has_certificate(&self) -> bool {
+        self.chain.get().is_some_and(|chain| !chain.is_empty())
+    }
+
     /// Returns the subject of the caller's certificate.
     pub(super) fn certified_name(&self) -> Option<String> {
         Certificate::read(self.chain.get()?.first()?)?.subject_text()

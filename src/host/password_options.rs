@@ -1,0 +1,48 @@
+//! Recognises the words of a command line that contain a password.
+
+/// The options of all programs whose value is or contains a password.
+const OPTIONS: [&str; 5] = [
+    "--auth",
+    "--sasl",
+    "--source-auth",
+    "--source-sasl",
+    "--tls-password",
+];
+/// In lower case, the ends of the `-D` keys whose value is a password or its hash.
+const KEY_ENDS: [&str; 2] = ["password", "digest"];
+
+/// Returns the offset at which a password starts in `word`, which follows `previous`. It extends to
+/// the end of the word.
+pub fn password_start(previous: &[u8], word: &[u8]) -> Option<usize> {
+    let is_option = |name: &[u8]| OPTIONS.iter().any(|option| option.as_bytes() == name);
+    if is_option(previous) {
+        return Some(0);
+    }
+    let name_bytes = word.iter().position(|byte| *byte == b'=')?;
+    let name = &word[..name_bytes];
+    let is_property = previous == b"-D" || name.starts_with(b"-D");
+    let key = name.to_ascii_lowercase();
+    let is_secret_key = KEY_ENDS.iter().any(|end| key.ends_with(end.as_bytes()));
+    (is_option(name) || (is_property && is_secret_key)).then_some(name_bytes + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passwords_are_found_in_every_form_of_an_option() {
+        for (previous, word, password) in [
+            ("--auth", "digest:a:b=c", Some("digest:a:b=c")),
+            ("ls", "--sasl=a:b", Some("a:b")),
+            ("serve", "-Dssl.keyStore.password=b", Some("b")),
+            ("-D", "digest_auth.super_digest=a:b=", Some("a:b=")),
+            ("serve", "-Dssl.keyStore.passwordPath=/a", None),
+            ("/a", "password=b", None),
+            ("--server", "a:1", None),
+        ] {
+            let start = password_start(previous.as_bytes(), word.as_bytes());
+            assert_eq!(start.map(|start| &word[start..]), password, "{word}");
+        }
+    }
+}

@@ -1,0 +1,73 @@
+"""Configurations that would lose a protection, or use up the stack or the memory, prevent startup."""
+
+import pytest
+from command_line import connected, run
+
+pytestmark = pytest.mark.falconer_only("ZooKeeper runs the scripts")
+
+
+@pytest.fixture
+def check(tmp_path):
+    def check(script, code):
+        (tmp_path / "zoo.cfg").write_text(f"dataDir={tmp_path}/data\nclientPort=2181\n")
+        (tmp_path / "java.env").write_text(script + "\n")
+        return run("serve", tmp_path / "zoo.cfg", "--check", code=code)
+
+    return check
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        'SERVER_JVMFLAGS="$(cat security.opts)"',
+        'JVMFLAGS="-Xmx1g `cat security.opts`"',
+        'OPTS=$(cat security.opts); export SERVER_JVMFLAGS="$SERVER_JVMFLAGS ${OPTS}"',
+        'SERVER_JVMFLAGS="-Dzookeeper.$(cat security.opts)"',
+        'if grep -q secure /etc/role; then SERVER_JVMFLAGS="$(cat security.opts)"; fi',
+    ],
+)
+def test_a_word_that_could_be_any_option(check, script):
+    error = check(script, 2)
+    assert "java.env:1: " in error and "could be any -D option" in error
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        'SERVER_JVMFLAGS="-Xmx$(heap-size)m -XX:+Unknown --whatever -Djava.rmi.server.hostname=$(hostname)"',
+        'JAVA_HOME=$(dirname "$(which java)"); CLIENT_JVMFLAGS="$(cat client.opts)"',
+        'SERVER_JVMFLAGS="$(cat security.opts)"; SERVER_JVMFLAGS=-Xmx1g',
+        'JVMFLAGS="${JVMFLAGS/-Xmx1000m/} -Xmx2g"',
+    ],
+)
+def test_other_output_of_commands_is_harmless(check, script):
+    assert "[client]" in check(script, 0)
+
+
+@pytest.mark.parametrize(
+    "script, message",
+    [
+        pytest.param("A=" + "${B:-" * 100_000 + "}" * 100_000, "more than 64 levels", id="substitutions"),
+        pytest.param("if true; then\n" * 100_000, "more than 64 levels", id="blocks"),
+        pytest.param("A=a\n" + "A=$A$A\n" * 24, "exceed 4 MiB", id="doubling"),
+        pytest.param("eval 'A=" + "${B:-" * 100_000 + "'", "more than 64 levels", id="eval"),
+    ],
+)
+def test_limits_of_a_script(check, script, message):
+    assert message in check(script, 2)
+
+
+def test_without_autocreate_the_directories_must_exist(make_server, tmp_path):
+    log_dir = tmp_path / "log"
+    server = make_server({"datadir.autocreate": "false", "dataLogDir": log_dir})
+    for directory in (server.data_dir, log_dir):
+        assert server.spawn().wait() == 2
+        assert f"{directory} does not exist" in server.log() and not directory.exists()
+        directory.mkdir()
+    with connected(server.start().hosts) as client:
+        assert client.create("/a") == "/a"
+
+
+def test_the_other_ways_to_turn_autocreate_off(check):
+    for script in ("ZOO_DATADIR_AUTOCREATE_DISABLE=1", "JVMFLAGS=-Dzookeeper.datadir.autocreate=false"):
+        assert "data does not exist" in check(script, 2)
