@@ -6,6 +6,7 @@ use crate::error::{ConfigError, ConfigLocation};
 use crate::setting::Setting;
 use crate::settings::SETTINGS;
 use crate::syntax::RawSettingValue;
+use crate::text_file::{NOT_UTF8, is_garbled};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A protection that a configuration can request.
@@ -89,6 +90,10 @@ impl ConfigBuilder {
         shown: &str,
         place: ConfigLocation,
     ) -> Result<(), ConfigError> {
+        if is_garbled(shown) {
+            let what = format!("{key}: {NOT_UTF8}");
+            return Err(ConfigError::Syntax { place, what });
+        }
         let before = setting.to_toml_value(&self.config);
         if !setting.field.set(&mut self.config, given) {
             let value = if setting.is_secret() {

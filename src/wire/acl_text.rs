@@ -42,15 +42,24 @@ pub fn encoded(text: &str) -> Result<EncodedAcl, String> {
     let mut start = 0;
     for (comma, _) in text.match_indices(',') {
         let part = &text[start..comma];
-        match entry(part) {
-            // The comma belongs to a name such as `CN=app,O=Example`.
-            Err(_) if part.starts_with("x509:") && part.matches(':').count() == 1 => continue,
-            parsed => entries.push(parsed?),
+        if is_in_certificate_name(part, &text[comma + 1..]) {
+            continue;
         }
+        entries.push(entry(part)?);
         start = comma + 1;
     }
     entries.push(entry(&text[start..])?);
     Ok(EncodedAcl::write(&entries))
+}
+
+/// Returns whether the comma between `before` and `after` belongs to a name such as
+/// `CN=system:node:a,O=Example`: the entry has no permissions yet, or an attribute follows. No
+/// scheme contains `=`.
+fn is_in_certificate_name(before: &str, after: &str) -> bool {
+    let is_attribute_next = after.matches([':', ',', '=']).next() == Some("=");
+    before
+        .strip_prefix("x509:")
+        .is_some_and(|name| is_attribute_next || !name.contains(':'))
 }
 
 /// Parses one entry. The id may contain colons: the scheme ends at the first colon and the
@@ -107,6 +116,8 @@ mod tests {
         assert_eq!(text(&OPEN_ACL), ["world:anyone:cdrwa"]);
         let several = "digest:ann:aGFzaA==:rw,x509:CN=a,OU=b,O=c:r,auth::cdrwa,ip:::1:r";
         assert_eq!(text(&encoded(several).unwrap().list()).join(","), several);
+        let kubelet = "x509:CN=system:node:a,O=system:nodes:cdrwa";
+        assert_eq!(text(&encoded(kubelet).unwrap().list()), [kubelet]);
         for bad in ["", "world", "world:anyone", "world:anyone:x"] {
             assert!(encoded(bad).is_err(), "{bad:?}");
         }

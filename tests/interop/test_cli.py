@@ -159,7 +159,7 @@ def test_large_directories_come_and_go(cli):
     listed, _ = cli.run("falconer ls /large")
     assert listed.splitlines() == [f"n{n:05}" for n in range(12_000)]
     cli.prints("falconer ls /large | head -1", "n00000\n")
-    cli.prints("falconer dump /large | cmp - large.jsonl")
+    cli.prints("falconer dump /large | sed -E 's/,\"(expect_)?end_mark\":true//' | cmp - large.jsonl")
     cli.prints("falconer cp -r /large /copy && falconer du -d 0 /copy", "       BYTES     NODES PATH\n       12000     12001 /copy\n")
     cli.prints("falconer delete -ry /large /copy && falconer ls / | grep -c -e large -e copy || true", "0\n")
 

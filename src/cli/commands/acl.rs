@@ -184,22 +184,22 @@ impl SetAcl {
                 .iter()
                 .map(|path| self.request(path, connection))
                 .collect();
-            let mut changed = 0;
+            let mut changed = Vec::new();
             let mut rejection = Ok(());
             for (path, reply) in paths.iter().zip(connection.call_all(&requests)?) {
                 match reply.checked(path) {
-                    Ok(reply) => {
-                        changed += 1;
-                        if self.stat {
-                            out.stat(path, &reply.reply().stat()?)?;
-                        }
-                    }
+                    Ok(reply) => changed.push((path, reply.reply().stat()?)),
                     // Another client deleted the node.
                     Err(error) if error.is(Code::NO_NODE) => {}
                     Err(error) => rejection = Err(error),
                 }
             }
-            progress.add(changed)?;
+            // Counted before the output, so that a closed pipe does not pass for success.
+            let counted = progress.add(changed.len());
+            for (path, stat) in changed.iter().filter(|_| self.stat) {
+                out.stat(path, stat)?;
+            }
+            counted?;
             rejection?;
         }
         Ok(())

@@ -2,17 +2,15 @@
 
 use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::access::ClientSettings;
-use crate::backup::FileFormat;
 use crate::error::CliError;
 use crate::path::{self, ServerPath};
-use crate::subtree::archive::{ArchiveWriter, read_archive};
-use crate::subtree::transfer::sequence::CounterOptions;
+use crate::subtree::archive::ArchiveWriter;
+use crate::subtree::transfer::dump::{self, Completeness};
 use crate::subtree::transfer::{
-    NodeParts, Subtree, SubtreeEntry, dump, reports_types, warn_about_types, write_subtree,
+    NodeParts, Subtree, SubtreeEntry, WriteOptions, input, reports_types, warn_about_types,
 };
 use clap::Args;
 use falconer_runtime::logging::stderr_line;
-use std::io::{Read, Write};
 
 /// Copy a node or subtree, also between servers.
 #[derive(Args, Debug)]
@@ -26,14 +24,11 @@ pub struct Cp {
     /// Copy all descendants too.
     #[arg(short)]
     recursive: bool,
-    /// Replace the data of existing nodes instead of failing.
-    #[arg(long)]
-    overwrite: bool,
     /// Do not copy ACLs; the copies are open to everyone.
     #[arg(long)]
     no_acl: bool,
     #[command(flatten)]
-    counters: CounterOptions,
+    options: WriteOptions,
 }
 
 impl RunCommand for Cp {
@@ -112,13 +107,7 @@ impl Cp {
     }
 
     fn write(&self, to: &mut ClientConnection, entries: Vec<SubtreeEntry>) -> Result<(), CliError> {
-        write_subtree(
-            to,
-            &self.target.path,
-            entries,
-            self.overwrite,
-            &self.counters,
-        )
+        self.options.write(to, &self.target.path, entries)
     }
 }
 
@@ -200,15 +189,15 @@ impl RunCommand for Dump {
                 .try_for_each(|entry| archive.add(entry, out))?;
             return archive.finish(out);
         }
-        // Like the other listings, a dump shows the readable nodes and then fails.
-        if matches!(read, Ok(()) | Err(CliError::Unreadable(_))) {
-            dump::omit_implied_counters(&mut subtree.entries);
-            subtree
-                .entries
-                .iter()
-                .try_for_each(|entry| writeln!(out, "{}", dump::to_json(entry)))?;
-        }
-        read
+        let completeness = match read {
+            Ok(()) => Completeness::Complete,
+            // Like the other listings, a dump shows the readable nodes and then fails.
+            Err(CliError::Unreadable(_)) => Completeness::Partial,
+            Err(error) => return Err(error),
+        };
+        dump::omit_implied_counters(&mut subtree.entries);
+        let written = dump::write(&subtree.entries, completeness, out);
+        read.and(written.map_err(CliError::from))
     }
 }
 
@@ -218,11 +207,11 @@ pub struct Load {
     /// Path at which to create the root of the dumped subtree.
     #[arg(value_parser = path::node)]
     path: String,
-    /// Replace the data of existing nodes instead of failing.
+    /// Load a dump that lacks its last line, because it was filtered or `dump` failed.
     #[arg(long)]
-    overwrite: bool,
+    allow_partial: bool,
     #[command(flatten)]
-    counters: CounterOptions,
+    options: WriteOptions,
 }
 
 impl RunCommand for Load {
@@ -231,35 +220,16 @@ impl RunCommand for Load {
         connection: &mut ClientConnection,
         _: &mut CommandOutput,
     ) -> Result<(), CliError> {
-        let mut entries = read_input()?;
+        let (mut entries, completeness) = input::read(std::io::stdin().lock())?;
         if entries.is_empty() {
             return Err(CliError::Failed("standard input contains no nodes".into()));
         }
+        if completeness == Completeness::Partial && !self.allow_partial {
+            let why = "the dump lacks its end mark: it is truncated, or `dump` failed. Nothing was \
+                       written; to load a filtered dump, use --allow-partial";
+            return Err(CliError::Failed(why.into()));
+        }
         dump::fill_implied_counters(&mut entries);
-        write_subtree(
-            connection,
-            &self.path,
-            entries,
-            self.overwrite,
-            &self.counters,
-        )
-    }
-}
-
-/// Parses all of standard input, so that an error in it stops the command before the first write.
-fn read_input() -> Result<Vec<SubtreeEntry>, CliError> {
-    let mut input = Vec::new();
-    let mut entries = Vec::new();
-    std::io::stdin().lock().read_to_end(&mut input)?;
-    match FileFormat::of(&input) {
-        Some(FileFormat::Batches) => {
-            read_archive(&mut input.as_slice(), |entry| entries.push(entry)).map(|()| entries)
-        }
-        Some(FileFormat::Snapshot | FileFormat::ZooKeeperSnapshot(_)) => {
-            let why = "the input is a backup or is compressed; restore a backup with \
-                       `falconer restore FILE --path PATH`";
-            Err(CliError::Failed(why.into()))
-        }
-        Some(FileFormat::JsonDump) | None => dump::parse(&input).map_err(CliError::Failed),
+        self.options.write(connection, &self.path, entries)
     }
 }

@@ -3,8 +3,9 @@
 use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
 use crate::path;
+use crate::subtree::acls::names_caller;
 use crate::subtree::default_acl::DefaultAcl;
-use crate::subtree::parents::{create_parents_with, warn_about_open_parents};
+use crate::subtree::parents::{AnonymousWriter, NewParents, create_parents_with};
 use crate::terminal::input::DataInput;
 use clap::Args;
 use falconer_runtime::logging::Escaped;
@@ -37,7 +38,8 @@ pub struct CreateArgs {
     /// Create a TTL node, deleted once it has no children and has not been modified for this long.
     #[arg(short, long, value_name = "MS")]
     ttl: Option<i64>,
-    /// Create missing parent nodes.
+    /// Create missing parent nodes. Without --acl, those of a protected node get its ACL, plus read
+    /// for everyone and all permissions for this client's identities.
     #[arg(short, long)]
     parents: bool,
     #[command(flatten)]
@@ -45,6 +47,39 @@ pub struct CreateArgs {
 }
 
 impl CreateArgs {
+    fn create_node(
+        &self,
+        connection: &mut ClientConnection,
+        path: &str,
+        data: Option<&[u8]>,
+    ) -> Result<String, CliError> {
+        let default = self.default.list();
+        let acl = self.acl.as_ref().map_or(default, acl::EncodedAcl::list);
+        create(connection, path, data, acl, self.mode(), self.ttl)
+    }
+
+    fn create_with_parents(
+        &self,
+        connection: &mut ClientConnection,
+        path: &str,
+        data: Option<&[u8]>,
+    ) -> Result<String, CliError> {
+        let full_path = connection.full_path(path);
+        let acl = self.acl.as_ref();
+        let parents = NewParents::of(connection, &full_path, self.default.given(), acl)?;
+        let anonymous = if self.ephemeral || acl.is_some_and(|acl| names_caller(&acl.list())) {
+            AnonymousWriter::Unchanged
+        } else {
+            AnonymousWriter::OtherSession
+        };
+        parents.create_with(connection, anonymous, |session, parent_acl| {
+            if !parents.paths().is_empty() {
+                create_parents_with(session, &full_path, parent_acl.list())?;
+            }
+            self.create_node(session, path, data)
+        })
+    }
+
     fn mode(&self) -> CreateMode {
         match (self.container, self.ttl, self.ephemeral, self.sequential) {
             (true, ..) => CreateMode::Container,
@@ -78,23 +113,12 @@ impl RunCommand for CreateArgs {
         };
         let path = if path.is_empty() { "/" } else { path };
         let data = self.input.bytes()?;
-        let default = self.default.list();
-        let acl = self.acl.as_ref().map_or(default, acl::EncodedAcl::list);
-        if self.parents {
-            let full_path = connection.full_path(path);
-            let created = create_parents_with(connection, &full_path, default)?;
-            if default.is_open() && !acl.is_open() {
-                warn_about_open_parents(&created, &full_path);
-            }
-        }
-        match create(
-            connection,
-            path,
-            data.as_deref(),
-            acl,
-            self.mode(),
-            self.ttl,
-        ) {
+        let created = if self.parents {
+            self.create_with_parents(connection, path, data.as_deref())
+        } else {
+            self.create_node(connection, path, data.as_deref())
+        };
+        match created {
             Err(error) if error.is(Code::NO_NODE) => {
                 let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
                 Err(CliError::NoParent {

@@ -6,6 +6,7 @@ use super::{ClientConnection, CommandOutput, RunCommand, each};
 use crate::connection::WINDOW;
 use crate::error::CliError;
 use crate::path;
+use crate::subtree::transfer::plan::{encoded_bytes, transactions};
 use crate::subtree::walk::{self, SYSTEM, SubtreeWalk, WalkStep};
 use crate::terminal::progress::NodeProgress;
 use clap::Args;
@@ -14,7 +15,7 @@ use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::limits::REMOVE_NODES_MAX;
 use falconer_wire::request::Request;
 
-/// Nodes per transaction when the server cannot delete a subtree itself.
+/// Maximum number of nodes per transaction when the server cannot delete a subtree itself.
 const BATCH: usize = 1000;
 /// Maximum number of passes over a subtree in which other clients keep creating nodes.
 const ROUNDS: usize = 3;
@@ -244,22 +245,32 @@ fn delete_by_batch(
         }
         progress.add(0)?;
     }
-    paths.chunks(BATCH).try_for_each(|batch| {
-        delete_all(connection, batch).and_then(|()| progress.add(batch.len()))
-    })
+    for paths in paths.chunks(BATCH) {
+        let requests: Vec<Request<'_>> = paths
+            .iter()
+            .map(|path| Request::Delete {
+                path: connection.full_path(path).into(),
+                version: -1,
+            })
+            .collect();
+        // Long paths reach the size limit of a request before the count does.
+        for part in transactions(requests.iter().map(encoded_bytes)) {
+            delete_all(connection, &paths[part.clone()], &requests[part.clone()])?;
+            progress.add(part.len())?;
+        }
+    }
+    Ok(())
 }
 
 /// Deletes the nodes in one transaction. If that fails, for example because of concurrent deletes,
 /// deletes them one by one.
-fn delete_all(connection: &mut ClientConnection, paths: &[String]) -> Result<(), CliError> {
-    let requests: Vec<Request<'_>> = paths
-        .iter()
-        .map(|path| Request::Delete {
-            path: connection.full_path(path).into(),
-            version: -1,
-        })
-        .collect();
-    if connection.transaction(&requests)?.is_none() {
+fn delete_all(
+    connection: &mut ClientConnection,
+    paths: &[String],
+    requests: &[Request<'_>],
+) -> Result<(), CliError> {
+    // The longest paths fit in a request of their own, but not in a transaction.
+    if requests.len() > 1 && connection.transaction(requests)?.is_none() {
         return Ok(());
     }
     for (paths, requests) in paths.chunks(WINDOW).zip(requests.chunks(WINDOW)) {

@@ -24,8 +24,6 @@ const SLEEP_MIN: Duration = Duration::from_millis(10);
 pub(super) struct MirrorEndpoint {
     /// Server and path, as shown in messages.
     pub name: String,
-    access: ClientSettings,
-    timeout_s: u32,
     pub connection: ClientConnection,
     /// Root of the subtree, without the chroot.
     pub top: String,
@@ -44,8 +42,6 @@ impl MirrorEndpoint {
         let connection = ClientConnection::open(&access, timeout_s)?;
         Ok(MirrorEndpoint {
             name: format!("{}{}", access.server, top),
-            access,
-            timeout_s,
             connection,
             top: top.into(),
             has_recursive_watches: false,
@@ -57,7 +53,7 @@ impl MirrorEndpoint {
     /// queued events.
     pub(super) fn reconnect(&mut self) -> Result<(), CliError> {
         if self.connection.is_over() {
-            self.connection = ClientConnection::open(&self.access, self.timeout_s)?;
+            self.connection = self.connection.another(None)?;
         }
         self.sync()?;
         while self.connection.next_event(Some(Instant::now())).is_some() {}

@@ -3,14 +3,11 @@
 use super::endpoint::MirrorEndpoint;
 use crate::connection::ClientConnection;
 use crate::error::CliError;
-use crate::path::name;
 use crate::subtree::transfer::stats;
 use crate::subtree::walk::SYSTEM;
 use falconer_core::keeper::WriteRules;
-use falconer_runtime::logging::stderr_line;
 use falconer_wire::code::Code;
 use falconer_wire::request::Request;
-use std::sync::Once;
 
 /// The subtree in which Keeper describes itself. A copy would make ClickHouse use features that the
 /// target lacks.
@@ -73,17 +70,14 @@ pub(super) fn check_path(path: &str) -> Result<(), CliError> {
     )))
 }
 
-/// Warns once if `path` ends like ClickHouse's default root, or like a node that every replicated
-/// table has.
-pub(super) fn warn_if_clickhouse(path: &str) {
-    static WARNING: Once = Once::new();
-    if matches!(name(path), "clickhouse" | "block_numbers") {
-        WARNING.call_once(|| {
-            stderr_line!(
-                "warning: the source looks like ClickHouse's tree. A mirror resets the versions \
-                 and times that replicated tables depend on; use `falconer mirror SERVER/ \
-                 --to-backup FILE` instead"
-            );
-        });
+/// Fails if `path` is at or below the node that every replicated table of ClickHouse has.
+pub(super) fn check_not_clickhouse(path: &str) -> Result<(), CliError> {
+    if !path.split('/').any(|name| name == "block_numbers") {
+        return Ok(());
     }
+    Err(CliError::Failed(format!(
+        "the source looks like ClickHouse's tree, because it has {path}. A mirror resets the \
+         versions and times that replicated tables depend on: use `falconer mirror SERVER/ \
+         --to-backup FILE` and `falconer restore` instead. To mirror it anyway, use --reset-versions"
+    )))
 }

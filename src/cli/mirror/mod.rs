@@ -21,6 +21,7 @@ use crate::access::ClientSettings;
 use crate::connection::ConnectOptions;
 use crate::error::CliError;
 use crate::path::{self, ServerPath};
+use crate::subtree::parents::ParentAcl;
 use crate::subtree::transfer::sequence::CounterOptions;
 use crate::terminal::typed_flags::TypedFlags;
 use clap::Args;
@@ -80,6 +81,12 @@ pub struct Mirror {
     /// Do not copy ACLs; the copies are open to everyone.
     #[arg(long)]
     no_acl: bool,
+    #[command(flatten)]
+    parent_acl: ParentAcl,
+    /// Mirror a source that looks like ClickHouse's tree, although its replicated tables cannot use
+    /// a copy with new versions.
+    #[arg(long)]
+    reset_versions: bool,
     /// Interval between full comparisons. Default: 600, or 10 if the source has no persistent
     /// watches (before ZooKeeper 3.6).
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
@@ -172,7 +179,14 @@ impl Mirror {
         }
         if self.to_backup.is_some() || self.verify {
             self.typed.reject(
-                &["exclude", "no_acl", "dry_run", "large_counters"],
+                &[
+                    "exclude",
+                    "no_acl",
+                    "acl",
+                    "reset_versions",
+                    "dry_run",
+                    "large_counters",
+                ],
                 "with --to-backup or --verify, which cover everything",
             )?;
         } else {
@@ -216,8 +230,11 @@ impl Mirror {
 pub fn run(mirror: &Mirror) -> Exit {
     match mirror.work() {
         Ok(()) => Exit::Clean,
-        Err(error) if error.is_closed_pipe() && !mirror.verify && mirror.to_backup.is_none() => {
-            Exit::Clean
+        // Only a dry run has no work besides its output.
+        Err(error) if error.is_closed_pipe() && mirror.dry_run => Exit::Clean,
+        Err(error) if error.is_closed_pipe() => {
+            stderr_line!("the mirror has stopped, because its standard output was closed");
+            error.exit()
         }
         Err(error) => {
             stderr_line!("{error}");

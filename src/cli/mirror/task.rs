@@ -13,7 +13,8 @@ use super::report::{MirrorReport, MirrorState};
 use crate::error::CliError;
 use crate::path::{self, ROOT, below, join};
 use crate::subtree::continuity::NodeStamp;
-use crate::subtree::parents::create_parents_of;
+use crate::subtree::parents::{AnonymousWriter, NewParents};
+use crate::subtree::transfer::acl_changes::AclReport;
 use crate::subtree::transfer::plan::{ChangeCounts, ChangePlan, RejectedChange};
 use crate::subtree::transfer::sequence::{SCRATCH_NAME, advance_some, parent};
 use crate::subtree::transfer::{READ_AT_ONCE, SubtreeEntry, reports_types, warn_about_types};
@@ -59,6 +60,8 @@ pub(super) struct MirrorTask<'a> {
     excluded: Vec<String>,
     ledger: MirrorLedger,
     report: MirrorReport,
+    /// The ACLs that were changed since the two sides were last equal.
+    changed_acls: AclReport,
     limiter: MirrorRateLimiter,
     /// Paths reported as changed, and the time of the oldest report.
     changed: BTreeSet<String>,
@@ -72,6 +75,7 @@ pub(super) struct MirrorTask<'a> {
     source_root: Option<SeenNode>,
     /// `--overwrite` covers the source that the operator saw, not one that loses its data later.
     may_change_source: bool,
+    is_source_checked: bool,
 }
 
 impl<'a> MirrorTask<'a> {
@@ -129,6 +133,7 @@ impl<'a> MirrorTask<'a> {
             excluded,
             ledger,
             report,
+            changed_acls: AclReport::default(),
             limiter,
             changed,
             changed_since: now,
@@ -138,6 +143,7 @@ impl<'a> MirrorTask<'a> {
             rejections: 0,
             source_root: None,
             may_change_source: arguments.overwrite,
+            is_source_checked: false,
         })
     }
 
@@ -151,7 +157,7 @@ impl<'a> MirrorTask<'a> {
         self.delete(surplus(&self.target, &diff))?;
         if self.report.total == Default::default() {
             let advance = counters::lagging(&mut self.target, &diff.behind, self.arguments.once)?;
-            self.write(&ChangePlan {
+            self.write(ChangePlan {
                 advance,
                 ..ChangePlan::default()
             })?;
@@ -164,6 +170,15 @@ impl<'a> MirrorTask<'a> {
 
     /// Runs until a signal arrives or, with `--once`, until source and target are equal.
     pub(super) fn run(&mut self) -> Result<(), CliError> {
+        let done = self.run_until_done();
+        let is_stopped = matches!(done, Err(CliError::Signal(_))) && !self.arguments.once;
+        if is_stopped && !self.changed_acls.is_unfinished() {
+            return Ok(());
+        }
+        done.inspect_err(|_| self.changed_acls.print_all())
+    }
+
+    fn run_until_done(&mut self) -> Result<(), CliError> {
         loop {
             let done = self.begin().and_then(|()| {
                 if self.arguments.once {
@@ -176,7 +191,6 @@ impl<'a> MirrorTask<'a> {
                 Err(error) if !self.arguments.once && is_interruption(&error) => {
                     self.reconnect()?
                 }
-                Err(CliError::Signal(_)) if !self.arguments.once => return Ok(()),
                 done => return done,
             }
         }
@@ -190,6 +204,7 @@ impl<'a> MirrorTask<'a> {
     /// Locks the target and makes it equal to the source. Sets the watches before comparing, so
     /// that no change is missed.
     fn begin(&mut self) -> Result<(), CliError> {
+        self.check_source_once()?;
         let top = self.target.server_path();
         records::lock(&mut self.target.connection, &top, &self.limiter)?;
         self.source.watch()?;
@@ -231,6 +246,22 @@ impl<'a> MirrorTask<'a> {
             MirrorState::Following,
             "following: the source is changing continuously",
         )
+    }
+
+    /// Searches the source for ClickHouse's nodes before the first write, which is the lock.
+    fn check_source_once(&mut self) -> Result<(), CliError> {
+        if self.is_source_checked || self.arguments.reset_versions {
+            return Ok(());
+        }
+        self.source.sync()?;
+        let top = self.source.server_path();
+        for node in self.source.list(&self.excluded, true) {
+            let (path, _) = node?;
+            keeper::check_not_clickhouse(&join(&top, &path))?;
+            self.limiter.spend(1)?;
+        }
+        self.is_source_checked = true;
+        Ok(())
     }
 
     fn read_source_root(&mut self) -> Result<Option<SeenNode>, CliError> {
@@ -312,22 +343,17 @@ impl<'a> MirrorTask<'a> {
     /// Records the target as a copy of this source. Without `--overwrite`, fails if existing data
     /// would be lost.
     fn claim(&mut self, top: &str) -> Result<(), CliError> {
-        if !self.arguments.overwrite {
+        if self.source_root.is_none() {
+            return Err(self.arguments.no_source());
+        }
+        let has_target = self.target.stats([ROOT.to_owned()].iter())?[0].is_some();
+        if has_target && !self.arguments.overwrite {
             let diff = self.list()?;
             for paths in diff.unverified.chunks(READ_AT_ONCE) {
                 let source = self.source.read(paths, !self.arguments.no_acl)?;
                 self.plan(paths, source, true)?;
             }
         }
-        let source_top = self
-            .source
-            .read(&[crate::path::ROOT.into()], !self.arguments.no_acl)?
-            .remove(0);
-        create_parents_of(
-            &mut self.target.connection,
-            top,
-            source_top.is_some_and(|(entry, _)| entry.acl.is_some()),
-        )?;
         let copied = self.copied();
         records::write(&mut self.target.connection, top, &copied)
     }
@@ -409,7 +435,7 @@ impl<'a> MirrorTask<'a> {
             self.collect_events(Instant::now())?;
             if self.changed.is_empty() {
                 let changes = self.plan(&list, source, true)?;
-                self.write(&changes)?;
+                self.write(changes)?;
                 self.report.note_behind(since.elapsed());
                 return self.limiter.spend(list.len());
             }
@@ -445,6 +471,7 @@ impl<'a> MirrorTask<'a> {
             self.rejections = 0;
             let mut errors = self.advance_counters(&diff.behind)?;
             if errors.is_empty() {
+                self.changed_acls = AclReport::default();
                 self.report.print_equal(diff.nodes)?;
             }
             let fatal = errors.pop_if(|_| self.arguments.once);
@@ -498,13 +525,6 @@ impl<'a> MirrorTask<'a> {
                 )));
             }
             limiter.spend(1)?;
-            if source.is_some() {
-                keeper::warn_if_clickhouse(if path == ROOT {
-                    &arguments.source.path
-                } else {
-                    &path
-                });
-            }
             let is_root = is_root && path == ROOT;
             if let Err(found) = diff.take(path, source, target, ledger, is_root) {
                 conflict = Some(found);
@@ -525,7 +545,7 @@ impl<'a> MirrorTask<'a> {
             let source = self.source.read(paths, !self.arguments.no_acl)?;
             let mut changes = self.plan(paths, source, in_target)?;
             gone.append(&mut changes.delete);
-            self.write(&changes)?;
+            self.write(changes)?;
             self.report.print_progress(MirrorState::Copying)?;
             self.limiter.spend(paths.len())?;
         }
@@ -550,6 +570,10 @@ impl<'a> MirrorTask<'a> {
             if path == ROOT && source.is_none() {
                 return Err(self.arguments.no_source());
             }
+            // ClickHouse may create its first replicated table while the mirror runs.
+            if source.is_some() && !self.arguments.reset_versions && !self.arguments.dry_run {
+                keeper::check_not_clickhouse(&join(&self.source.server_path(), path))?;
+            }
             match self.ledger.plan(
                 path,
                 &join(&self.target.top, path),
@@ -570,18 +594,18 @@ impl<'a> MirrorTask<'a> {
     fn delete(&mut self, mut entries: Vec<SubtreeEntry>) -> Result<(), CliError> {
         while !entries.is_empty() {
             let rest = entries.split_off(entries.len().min(DELETE_AT_ONCE));
-            let changes = ChangePlan {
+            let count = entries.len();
+            self.write(ChangePlan {
                 delete: entries,
                 ..ChangePlan::default()
-            };
-            self.write(&changes)?;
-            self.limiter.spend(changes.delete.len())?;
+            })?;
+            self.limiter.spend(count)?;
             entries = rest;
         }
         Ok(())
     }
 
-    fn write(&mut self, changes: &ChangePlan) -> Result<(), CliError> {
+    fn write(&mut self, mut changes: ChangePlan) -> Result<(), CliError> {
         if changes.is_empty() {
             return Ok(());
         }
@@ -595,7 +619,7 @@ impl<'a> MirrorTask<'a> {
             set,
             protect,
             ..
-        } = changes;
+        } = &changes;
         let top = &self.target.top;
         let own: HashSet<String> = [delete, create, set, protect]
             .into_iter()
@@ -607,17 +631,12 @@ impl<'a> MirrorTask<'a> {
             self.ledger.note_own(path);
         }
         let node = records::node(&self.target.server_path());
-        let data = self.copied();
-        let note = Request::SetData {
-            path: node.as_str().into(),
-            data: Some(&data),
-            version: -1,
-        };
-        if let Some(rejected) = changes.execute_with_note(&mut self.target.connection, &note)? {
+        if let Some(rejected) = self.execute(&mut changes, &node)? {
             return self.on_rejection(&rejected, &node);
         }
         self.collect_target_events(&own)?;
-        for path in delete
+        for path in changes
+            .delete
             .iter()
             .filter_map(|entry| below(&self.target.top, &entry.path))
         {
@@ -626,6 +645,41 @@ impl<'a> MirrorTask<'a> {
         self.rejections = 0;
         self.report.add(changes.tally());
         Ok(())
+    }
+
+    /// Applies the changes, and sets the node `record` in each transaction. The missing parents of
+    /// the target are created together with it, because they depend on its ACL.
+    fn execute(
+        &mut self,
+        changes: &mut ChangePlan,
+        record: &str,
+    ) -> Result<Option<RejectedChange>, CliError> {
+        let data = self.copied();
+        let note = Request::SetData {
+            path: record.into(),
+            data: Some(&data),
+            version: -1,
+        };
+        let full_top = self.target.server_path();
+        let connection = &mut self.target.connection;
+        let Some(top) = changes
+            .create
+            .first()
+            .filter(|node| node.path == self.target.top)
+        else {
+            return changes.execute_with_note(connection, &note, &mut self.changed_acls);
+        };
+        let given = self.arguments.parent_acl.given();
+        let parents = NewParents::of(connection, &full_top, given, top.acl.as_ref())?;
+        changes.parents = parents.paths().into();
+        parents.create_with(
+            connection,
+            AnonymousWriter::OwnSession,
+            |connection, acl| {
+                changes.parent_acl = Some(acl);
+                changes.execute_with_note(connection, &note, &mut self.changed_acls)
+            },
+        )
     }
 
     /// Handles a rejected transaction. If a concurrent write may have caused it, schedules a full

@@ -132,24 +132,34 @@ pub(super) fn find<'n>(
     Ok(counters)
 }
 
+impl CountingNode<'_> {
+    /// Returns the value of `--counter` that keeps the visible counter, quoted for a shell.
+    fn counter_argument(&self) -> String {
+        let path = shlex::try_quote(self.path).expect("a valid path has no NUL");
+        format!("{path}={}", self.visible)
+    }
+}
+
 fn narrow(node: &CountingNode<'_>, next: u64) -> Result<u32, CliError> {
-    let CountingNode { path, visible, .. } = node;
+    let path = node.path;
     let fitting = u32::try_from(next).ok().filter(|next| *next < u32::MAX);
     fitting.ok_or_else(|| {
         CliError::Failed(format!(
             "{path} has had {next} children, but a sequence counter ends at 2^32. If no client \
-             needs its numbers to continue, pass --counter {path}={visible}"
+             needs its numbers to continue, pass --counter {}",
+            node.counter_argument()
         ))
     })
 }
 
 fn narrow_guess(node: &CountingNode<'_>, highest: u64, next: u64) -> Result<u32, CliError> {
-    let CountingNode { path, visible, .. } = node;
+    let path = node.path;
     narrow(node, next).map_err(|_| {
         CliError::Failed(format!(
             "the source does not reveal whether {path} has had about {next} children, as one that \
              ends in {highest} suggests. A sequence counter ends at 2^32. If that name is not a \
-             sequential one, pass --counter {path}={visible}"
+             sequential one, pass --counter {}",
+            node.counter_argument()
         ))
     })
 }

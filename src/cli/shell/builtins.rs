@@ -129,7 +129,7 @@ impl ShellState {
                 )?;
             }
             ShellBuiltin::History => {
-                for (number, line) in self.lines.iter().enumerate() {
+                for (number, line) in self.history.numbered() {
                     writeln!(
                         self.out,
                         "{number} - {}",
@@ -143,8 +143,8 @@ impl ShellState {
             }
             ShellBuiltin::Redo { number } => {
                 // Remove this `redo` from the history, so that it cannot repeat itself forever.
-                self.lines.pop();
-                let line = self.lines.get(number).cloned();
+                self.history.remove_last();
+                let line = self.history.get(number).cloned();
                 return self.execute(&line.ok_or_else(|| {
                     CliError::Usage(format!("the history has no line {number}"))
                 })?);

@@ -1,5 +1,6 @@
 //! Tab completion for the shell: commands, options and node paths from the server.
 
+use super::words;
 use super::{ShellConnection, ShellLine};
 use crate::commands::names_with;
 use crate::path;
@@ -80,11 +81,14 @@ impl ShellCompleter {
             .map(|name| path::child(parent, name))
             .collect();
         // For a unique match, append a slash if the node has children, otherwise a space.
-        if let [path] = paths.as_mut_slice() {
+        if let [path] = paths.as_mut_slice()
+            && !path.contains(' ')
+        {
             let more = names_with(session, path, "", 1).is_ok_and(|names| !names.is_empty());
             path.push(if more { '/' } else { ' ' });
+            return paths;
         }
-        paths
+        paths.iter().filter_map(|path| words::quote(path)).collect()
     }
 }
 

@@ -4,6 +4,8 @@
 
 mod builtins;
 mod completion;
+mod history;
+mod script;
 mod words;
 
 use crate::access::ClientSettings;
@@ -12,25 +14,28 @@ use crate::commands::{RunCommand, with_two_dashes};
 use crate::connection::{ClientConnection, ConnectOptions, SessionEvent};
 use crate::error::CliError;
 use crate::output::CommandOutput;
+use crate::terminal::interrupt;
 use crate::{Exit, watch};
 use builtins::ShellBuiltin;
 use clap::error::ErrorKind;
 use clap::{Args, Parser, Subcommand};
 use completion::ShellCompleter;
 use falconer_runtime::logging::{Escaped, escape_message, stderr_line};
+use history::ShellHistory;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor, ExternalPrinter};
-use signal_hook::consts::SIGINT;
+use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 use std::cell::RefCell;
 use std::fs::{DirBuilder, OpenOptions};
-use std::io::{self, BufRead, IsTerminal, Write};
+use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 /// Open an interactive shell that keeps one session.
 #[derive(Args, Debug)]
@@ -84,7 +89,7 @@ struct ShellState {
     printer: ShellPrinter,
     /// True if watch events are printed (`printwatches`).
     print_watches: Arc<AtomicBool>,
-    lines: Vec<String>,
+    history: ShellHistory,
 }
 
 /// Runs until the end of the input.
@@ -106,11 +111,11 @@ pub fn run(shell: &Shell) -> Exit {
         out: CommandOutput::new(false, true),
         printer,
         print_watches: Arc::new(AtomicBool::new(true)),
-        lines: Vec::new(),
+        history: ShellHistory::default(),
     };
     running.out.zkcli = shell.zkcli && !io::stdin().is_terminal();
     let done = if io::stdin().is_terminal() {
-        running.run_interactive()
+        running.run_interactive().map(|()| Exit::Clean)
     } else {
         running.run_script()
     };
@@ -118,40 +123,16 @@ pub fn run(shell: &Shell) -> Exit {
         connection.close();
     }
     match done {
-        Err(error) if !error.is_closed_pipe() => {
+        Ok(exit) => exit,
+        Err(error) if error.is_closed_pipe() => Exit::Clean,
+        Err(error) => {
             stderr_line!("{error}");
             error.exit()
         }
-        _ => Exit::Clean,
     }
 }
 
 impl ShellState {
-    fn run_script(&mut self) -> Result<(), CliError> {
-        let mut last = Ok(());
-        for (number, line) in io::stdin().lock().lines().enumerate() {
-            let line = line?;
-            if line.trim().is_empty() {
-                continue;
-            }
-            if let Err(error) = std::mem::replace(&mut last, Ok(())) {
-                stderr_line!("{error}");
-            }
-            match self.execute(&line) {
-                Ok(ShellFlow::Continue) => {}
-                Ok(ShellFlow::Quit) => break,
-                Err(error) => {
-                    stderr_line!("line {}:", number + 1);
-                    if !self.out.zkcli || error.is_closed_pipe() {
-                        return Err(error);
-                    }
-                    last = Err(error);
-                }
-            }
-        }
-        last
-    }
-
     fn run_interactive(&mut self) -> Result<(), CliError> {
         self.connect()?;
         let hint = "Type `help` for commands, Tab to complete commands and paths, Ctrl-D to exit.";
@@ -174,6 +155,7 @@ impl ShellState {
         }
         // Ctrl-C cancels the command but keeps the session. If the command does not react, a second
         // Ctrl-C exits.
+        interrupt::survive_sigint();
         flag::register_conditional_shutdown(SIGINT, 130, self.out.stop.clone())?;
         flag::register(SIGINT, self.out.stop.clone())?;
         let history = history_file();
@@ -195,7 +177,7 @@ impl ShellState {
                             let _ = editor.append_history(file);
                         }
                     }
-                    if matches!(self.execute_all(&commands), ShellFlow::Quit) {
+                    if self.execute_all(&commands)? == ShellFlow::Quit {
                         return Ok(());
                     }
                 }
@@ -207,18 +189,23 @@ impl ShellState {
     }
 
     /// Runs the commands in order, continuing after errors. Ctrl-C cancels the rest.
-    fn execute_all(&mut self, commands: &[String]) -> ShellFlow {
+    fn execute_all(&mut self, commands: &[String]) -> Result<ShellFlow, CliError> {
+        // A SIGINT at the prompt is not meant for the next command.
+        interrupt::take_signal();
         for command in commands {
             match self.execute(command) {
-                Ok(ShellFlow::Quit) => return ShellFlow::Quit,
+                Ok(ShellFlow::Quit) => return Ok(ShellFlow::Quit),
                 Ok(ShellFlow::Continue) => {}
                 Err(error) => drop(writeln!(io::stderr(), "{}", escape_message(error))),
+            }
+            if interrupt::take_signal() == Some(SIGTERM) {
+                return Err(CliError::Signal(SIGTERM));
             }
             if self.out.stop.swap(false, Ordering::Relaxed) {
                 break;
             }
         }
-        ShellFlow::Continue
+        Ok(ShellFlow::Continue)
     }
 
     fn execute(&mut self, line: &str) -> Result<ShellFlow, CliError> {
@@ -227,7 +214,7 @@ impl ShellState {
         if words.is_empty() {
             return Ok(ShellFlow::Continue);
         }
-        self.lines.push(line.into());
+        self.history.push(line);
         let typed =
             match ShellLine::try_parse_from(with_two_dashes(words.into_iter().map(Into::into))) {
                 Ok(line) => line.command,
@@ -263,6 +250,8 @@ impl ShellState {
                 let mut open = self.open.borrow_mut();
                 let connection = open.as_mut().expect("it was just opened");
                 let done = explain(command.run(connection, &mut self.out), connection);
+                // The listener has printed the events, and nothing else would release them.
+                while connection.next_event(Some(Instant::now())).is_some() {}
                 drop(open);
                 done.and(self.out.flush().map_err(CliError::from))?;
                 Ok(ShellFlow::Continue)

@@ -25,6 +25,17 @@ pub(super) fn split(line: &str) -> Option<Vec<String>> {
     Some(words)
 }
 
+/// Returns the text that [`split`] reads as this one path, or `None` if quotes cannot enclose it.
+pub(super) fn quote(path: &str) -> Option<String> {
+    if !path.contains(' ') {
+        return Some(path.into());
+    }
+    let quote = ['\'', '"']
+        .into_iter()
+        .find(|quote| !path.contains(*quote))?;
+    Some(format!("{quote}{path}{quote}"))
+}
+
 /// Returns the quoted word at the start of `text`, and its length in `text`.
 fn quoted(text: &str, quote: char) -> Option<(String, usize)> {
     let (word, after) = text[1..].split_once(quote)?;
@@ -33,7 +44,24 @@ fn quoted(text: &str, quote: char) -> Option<(String, usize)> {
     }
     // The word continues after the quote, as in "say \"hi\"". zkCli would cut it there and lose the
     // rest; POSIX rules give what was meant.
-    word_ends(text).find_map(|length| Some((shlex::split(&text[..length])?.pop()?, length)))
+    let length = posix_word_length(text);
+    Some((shlex::split(&text[..length])?.pop()?, length))
+}
+
+/// Returns the offset of the first white space that is neither quoted nor escaped.
+fn posix_word_length(text: &str) -> usize {
+    let mut open_quote = None;
+    let mut bytes = text.bytes().enumerate();
+    while let Some((at, byte)) = bytes.next() {
+        match (open_quote, byte) {
+            (None | Some(b'"'), b'\\') => drop(bytes.next()),
+            (None, b'"' | b'\'') => open_quote = Some(byte),
+            (None, _) if byte.is_ascii_whitespace() => return at,
+            (Some(quote), _) if quote == byte => open_quote = None,
+            _ => {}
+        }
+    }
+    text.len()
 }
 
 /// Returns the offsets at which a word can end.
@@ -45,7 +73,14 @@ fn word_ends(text: &str) -> impl Iterator<Item = usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::split;
+    use super::{quote, split};
+
+    #[test]
+    fn a_quoted_path_is_one_word() {
+        for path in ["/a", "/a /b", "/it's # here", r#"/a "b" \"#] {
+            assert_eq!(split(&quote(path).unwrap()).unwrap(), [path]);
+        }
+    }
 
     #[test]
     fn quotes_and_backslashes_inside_a_word_are_data() {

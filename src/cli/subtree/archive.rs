@@ -102,6 +102,17 @@ pub(crate) fn read_archive(
     source: &mut impl Read,
     mut take: impl FnMut(SubtreeEntry),
 ) -> Result<(), CliError> {
+    try_read_archive(source, |entry| {
+        take(entry);
+        Ok(())
+    })
+}
+
+/// Like [`read_archive`], but stops at the first error of `take`.
+pub(crate) fn try_read_archive(
+    source: &mut impl Read,
+    mut take: impl FnMut(SubtreeEntry) -> Result<(), CliError>,
+) -> Result<(), CliError> {
     let damaged =
         |what: &dyn std::fmt::Display| CliError::Damaged(format!("the archive is corrupt: {what}"));
     let mut at = LogPosition::default();
@@ -113,7 +124,7 @@ pub(crate) fn read_archive(
         for txn in batch.txns() {
             take(entry(txn).ok_or_else(|| {
                 CliError::Failed("the archive was not written by `falconer dump`".into())
-            })?);
+            })?)?;
         }
         at = batch.position();
         is_whole = batch.header().committed == at.zxid;
@@ -159,7 +170,7 @@ fn entry(txn: &ArchivedTxn<'_>) -> Option<SubtreeEntry> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::subtree::transfer::dump;
+    use crate::subtree::transfer::input;
 
     /// Test entries as JSON lines, which cover every archived field.
     const LINES: [&str; 4] = [
@@ -169,13 +180,15 @@ mod tests {
         r#"{"path":"/b","data":"x","ttl_ms":60000}"#,
     ];
 
+    fn entries() -> Vec<SubtreeEntry> {
+        input::read(LINES.concat().as_bytes()).unwrap().0
+    }
+
     fn archive(large: usize) -> Vec<u8> {
         let mut writer = ArchiveWriter::new();
         let mut bytes = Vec::new();
-        for line in LINES {
-            writer
-                .add(&dump::parse(line.as_bytes()).unwrap()[0], &mut bytes)
-                .unwrap();
+        for entry in entries() {
+            writer.add(&entry, &mut bytes).unwrap();
         }
         for number in 0..large {
             let data = Some(vec![number as u8; BATCH_BYTES_POOLED]);
@@ -189,15 +202,15 @@ mod tests {
         bytes
     }
 
-    fn read(mut bytes: &[u8]) -> Result<Vec<String>, CliError> {
-        let mut lines = Vec::new();
-        read_archive(&mut bytes, |entry| lines.push(dump::to_json(&entry)))?;
-        Ok(lines)
+    fn read(mut bytes: &[u8]) -> Result<Vec<SubtreeEntry>, CliError> {
+        let mut entries = Vec::new();
+        read_archive(&mut bytes, |entry| entries.push(entry))?;
+        Ok(entries)
     }
 
     #[test]
     fn archives_read_back() {
-        assert_eq!(read(&archive(0)).unwrap(), LINES);
+        assert_eq!(read(&archive(0)).unwrap(), entries());
         assert_eq!(read(&archive(3)).unwrap().len(), LINES.len() + 3);
     }
 

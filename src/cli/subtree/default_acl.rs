@@ -20,6 +20,10 @@ pub(crate) struct DefaultAcl {
 }
 
 impl DefaultAcl {
+    pub(crate) fn given(&self) -> Option<&EncodedAcl> {
+        self.default_acl.as_ref()
+    }
+
     pub(crate) fn list(&self) -> AclList<'_> {
         self.default_acl.as_ref().map_or(OPEN_ACL, EncodedAcl::list)
     }

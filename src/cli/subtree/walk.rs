@@ -1,5 +1,8 @@
-//! Depth-first traversal of a subtree, parents first and siblings sorted by name. Listings are
-//! prefetched, so that hundreds of nodes cost one round trip.
+//! Depth-first traversal of a subtree, parents first and siblings sorted by name.
+//!
+//! One round trip lists the next [`WINDOW`] known nodes in walk order, whatever their parents. A
+//! node is known as soon as the listing of its parent has arrived. So the window is full in any
+//! tree that is wide enough, and the walk holds at most one window of listings for each level.
 //!
 //! The walk does not read node data; use [`data_of`] to fetch it in batches.
 
@@ -14,6 +17,7 @@ use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::record::Stat;
 use falconer_wire::request::Request;
 use falconer_wire::response::Response;
+use std::collections::{HashMap, VecDeque};
 
 /// Root of the server's reserved subtree.
 pub(crate) const SYSTEM: &str = "/zookeeper";
@@ -34,27 +38,42 @@ pub(crate) enum WalkStep {
     Left(String),
 }
 
-struct QueuedNode {
+/// A node that is known, but not yet listed.
+struct KnownNode {
     path: String,
     depth: usize,
     last: bool,
-    listing: Option<WalkListing>,
 }
 
-enum WalkListing {
-    Gone,
-    Here(Vec<String>, Stat),
+/// A node that is listed, but not yet visited.
+enum ListedNode {
+    /// The node, and the key of its children if the walk visits any.
+    Present(WalkedNode, Option<SiblingsId>),
+    Deleted,
+    /// Holds the message for the user.
+    Unreadable(String),
 }
 
-enum WalkTask {
-    Enter(QueuedNode),
-    Leave(String),
+type SiblingsId = u64;
+
+/// The children of one node that have not been visited. The listed ones come first in walk order.
+struct Siblings {
+    parent: String,
+    depth: usize,
+    listed: VecDeque<ListedNode>,
+    unlisted: VecDeque<String>,
 }
 
 /// State of one traversal.
 pub(crate) struct SubtreeWalk {
-    /// Stack of pending steps.
-    pending: Vec<WalkTask>,
+    /// `None` once the root has been listed.
+    root: Option<String>,
+    /// The nodes that have been entered but not left, outermost first, each with its children.
+    entered: Vec<(String, Option<SiblingsId>)>,
+    siblings: HashMap<SiblingsId, Siblings>,
+    next_siblings_id: SiblingsId,
+    /// The siblings that have unlisted nodes. The last entry has the first of them in walk order.
+    to_list: Vec<SiblingsId>,
     depth_max: usize,
     /// Subtrees to skip, as paths that include the chroot.
     without: Vec<String>,
@@ -65,14 +84,12 @@ pub(crate) struct SubtreeWalk {
 
 impl SubtreeWalk {
     pub(crate) fn from(root: &str) -> SubtreeWalk {
-        let first = QueuedNode {
-            path: root.into(),
-            depth: 0,
-            last: true,
-            listing: None,
-        };
         SubtreeWalk {
-            pending: vec![WalkTask::Enter(first)],
+            root: Some(root.into()),
+            entered: Vec::new(),
+            siblings: HashMap::new(),
+            next_siblings_id: 0,
+            to_list: Vec::new(),
             depth_max: usize::MAX,
             without: Vec::new(),
             unreadable: 0,
@@ -112,34 +129,21 @@ impl SubtreeWalk {
         connection: &mut ClientConnection,
     ) -> Result<Option<WalkStep>, CliError> {
         loop {
-            match self.pending.last() {
-                None if self.unreadable > 0 => return Err(CliError::Unreadable(self.unreadable)),
-                None => return Ok(None),
-                Some(WalkTask::Enter(QueuedNode { listing: None, .. })) => {
-                    self.prefetch(connection)?
+            let node = match self.root.take() {
+                Some(path) => self.list_root(connection, path)?,
+                None => self.next_child(connection)?,
+            };
+            match node {
+                Some(ListedNode::Present(node, children)) => {
+                    self.entered.push((node.path.clone(), children));
+                    return Ok(Some(WalkStep::Node(node)));
                 }
-                Some(_) => {}
-            }
-            match self.pending.pop().expect("the stack is not empty") {
-                WalkTask::Leave(path) => return Ok(Some(WalkStep::Left(path))),
-                WalkTask::Enter(QueuedNode {
-                    path,
-                    depth,
-                    last,
-                    listing: Some(WalkListing::Here(names, stat)),
-                }) => {
-                    self.pending.push(WalkTask::Leave(path.clone()));
-                    if depth < self.depth_max {
-                        self.push_children(connection, &path, depth + 1, names);
-                    }
-                    return Ok(Some(WalkStep::Node(WalkedNode {
-                        path,
-                        depth,
-                        last,
-                        stat,
-                    })));
+                Some(ListedNode::Deleted) => {}
+                Some(ListedNode::Unreadable(message)) => {
+                    stderr_line!("{message}");
+                    self.unreadable += 1;
                 }
-                WalkTask::Enter(_) => {}
+                None => return self.leave(),
             }
         }
     }
@@ -178,101 +182,192 @@ impl SubtreeWalk {
         Ok(())
     }
 
-    fn push_children(
-        &mut self,
-        connection: &ClientConnection,
-        parent: &str,
-        depth: usize,
-        names: Vec<String>,
-    ) {
-        let mut last = true;
-        for name in names.into_iter().rev() {
-            let path = path::child(parent, &name);
-            if !self.without.contains(&connection.full_path(&path)) {
-                self.pending.push(WalkTask::Enter(QueuedNode {
-                    path,
-                    depth,
-                    last,
-                    listing: None,
-                }));
-                last = false;
+    /// Leaves the innermost entered node, or ends the walk.
+    fn leave(&mut self) -> Result<Option<WalkStep>, CliError> {
+        match self.entered.pop() {
+            Some((path, children)) => {
+                if let Some(id) = children {
+                    self.siblings.remove(&id);
+                }
+                Ok(Some(WalkStep::Left(path)))
             }
+            None if self.unreadable > 0 => Err(CliError::Unreadable(self.unreadable)),
+            None => Ok(None),
         }
     }
 
-    /// Prefetches the listings of the next [`WINDOW`] nodes that have none yet.
-    fn prefetch(&mut self, connection: &mut ClientConnection) -> Result<(), CliError> {
-        let next = self
-            .pending
-            .iter_mut()
-            .rev()
-            .filter_map(|pending| match pending {
-                WalkTask::Enter(ahead) if ahead.listing.is_none() => Some(ahead),
-                _ => None,
-            });
-        let mut next: Vec<&mut QueuedNode> = next.take(WINDOW).collect();
-        let requests: Vec<Request<'_>> = next
-            .iter()
-            .map(|ahead| Request::GetChildren2 {
-                path: connection.full_path(&ahead.path).into(),
-                watch: false,
-            })
-            .collect();
-        let listings = connection.call_all(&requests)?;
-        let typed: Vec<_> = next
-            .iter()
-            .filter(|_| self.with_types)
-            .map(|ahead| typed_stat(connection.full_path(&ahead.path)))
-            .collect();
-        let mut typed = if typed.is_empty() {
-            Vec::new()
-        } else {
-            connection.call_all(&typed)?
+    fn siblings(&mut self, id: SiblingsId) -> &mut Siblings {
+        self.siblings
+            .get_mut(&id)
+            .expect("children are kept until the walk leaves their parent")
+    }
+
+    /// Returns the next child of the innermost entered node.
+    fn next_child(
+        &mut self,
+        connection: &mut ClientConnection,
+    ) -> Result<Option<ListedNode>, CliError> {
+        let Some(&(_, Some(id))) = self.entered.last() else {
+            return Ok(None);
+        };
+        let children = self.siblings(id);
+        if children.listed.is_empty() && !children.unlisted.is_empty() {
+            assert_eq!(
+                self.to_list.last(),
+                Some(&id),
+                "all earlier nodes are listed"
+            );
+            self.list_window(connection)?;
         }
-        .into_iter();
-        for (ahead, answer) in next.iter_mut().zip(listings) {
-            let typed = typed
-                .next()
-                .map(|typed| typed.checked(&ahead.path))
-                .transpose();
-            let (answer, typed) = match answer
-                .checked(&ahead.path)
-                .and_then(|answer| Ok((answer, typed?)))
-            {
-                // Keeper allows such a name. The node is not gone, but no request can name it.
-                Err(error)
-                    if ahead.depth > 0
-                        && error.is(Code::NO_NODE)
-                        && ahead.path.contains(char::REPLACEMENT_CHARACTER) =>
-                {
-                    stderr_line!("cannot read {:?}: its name is not UTF-8", ahead.path);
-                    self.unreadable += 1;
-                    ahead.listing = Some(WalkListing::Gone);
-                    continue;
-                }
-                Err(error)
-                    if ahead.depth > 0 && (error.is(Code::NO_NODE) || error.is(Code::NO_AUTH)) =>
-                {
-                    if error.is(Code::NO_AUTH) {
-                        stderr_line!("{error}");
-                        self.unreadable += 1;
-                    }
-                    ahead.listing = Some(WalkListing::Gone);
-                    continue;
-                }
-                answer => answer?,
-            };
-            let (names, mut stat) = answer.reply().children_and_stat()?;
-            if let Some(Response::Stat(typed)) =
-                typed.as_ref().map(OwnedReply::response).transpose()?
-            {
-                stat.ephemeral_owner = typed.ephemeral_owner;
+        Ok(self.siblings(id).listed.pop_front())
+    }
+
+    fn list_root(
+        &mut self,
+        connection: &mut ClientConnection,
+        path: String,
+    ) -> Result<Option<ListedNode>, CliError> {
+        let root = KnownNode {
+            path,
+            depth: 0,
+            last: true,
+        };
+        Ok(self.list(connection, vec![root])?.pop())
+    }
+
+    /// Lists the first [`WINDOW`] unlisted nodes.
+    fn list_window(&mut self, connection: &mut ClientConnection) -> Result<(), CliError> {
+        let mut nodes = Vec::new();
+        let mut owners = Vec::new();
+        while nodes.len() < WINDOW
+            && let Some(&id) = self.to_list.last()
+        {
+            let siblings = self.siblings(id);
+            let name = siblings
+                .unlisted
+                .pop_front()
+                .expect("`to_list` has no empty entry");
+            let last = siblings.unlisted.is_empty();
+            nodes.push(KnownNode {
+                path: path::child(&siblings.parent, &name),
+                depth: siblings.depth,
+                last,
+            });
+            owners.push(id);
+            if last {
+                self.to_list.pop();
             }
-            let mut names: Vec<String> = names.into_iter().map(Into::into).collect();
-            names.sort_unstable();
-            ahead.listing = Some(WalkListing::Here(names, stat));
+        }
+        for (id, node) in owners.into_iter().zip(self.list(connection, nodes)?) {
+            self.siblings(id).listed.push_back(node);
         }
         Ok(())
+    }
+
+    /// Lists `nodes` in one round trip, and queues their children. They must be the first unlisted
+    /// nodes in walk order.
+    fn list(
+        &mut self,
+        connection: &mut ClientConnection,
+        nodes: Vec<KnownNode>,
+    ) -> Result<Vec<ListedNode>, CliError> {
+        let mut requests = Vec::new();
+        for node in &nodes {
+            let path = connection.full_path(&node.path);
+            requests.extend(self.with_types.then(|| typed_stat(path.clone())));
+            requests.push(Request::GetChildren2 {
+                path: path.into(),
+                watch: false,
+            });
+        }
+        let mut replies = connection.call_all(&requests)?.into_iter();
+        let mut next_reply = || replies.next().expect("one reply per request");
+
+        let queued_before = self.to_list.len();
+        let mut listed = Vec::with_capacity(nodes.len());
+        for node in nodes {
+            let typed = self.with_types.then(&mut next_reply);
+            listed.push(match decode_listing(&node.path, next_reply(), typed) {
+                Ok((names, stat)) => {
+                    let children = self.queue_children(connection, &node, names);
+                    let KnownNode { path, depth, last } = node;
+                    ListedNode::Present(
+                        WalkedNode {
+                            path,
+                            depth,
+                            last,
+                            stat,
+                        },
+                        children,
+                    )
+                }
+                Err(error) => skipped(&node, error)?,
+            });
+        }
+        // The children precede all other unlisted nodes, and those of the first node come first.
+        self.to_list[queued_before..].reverse();
+        Ok(listed)
+    }
+
+    fn queue_children(
+        &mut self,
+        connection: &ClientConnection,
+        parent: &KnownNode,
+        mut names: Vec<String>,
+    ) -> Option<SiblingsId> {
+        if !self.without.is_empty() {
+            let full_path = connection.full_path(&parent.path);
+            names.retain(|name| !self.without.contains(&path::child(&full_path, name)));
+        }
+        if names.is_empty() || parent.depth == self.depth_max {
+            return None;
+        }
+        names.sort_unstable();
+        let id = self.next_siblings_id;
+        self.next_siblings_id += 1;
+        let children = Siblings {
+            parent: parent.path.clone(),
+            depth: parent.depth + 1,
+            listed: VecDeque::new(),
+            unlisted: names.into(),
+        };
+        self.siblings.insert(id, children);
+        self.to_list.push(id);
+        Some(id)
+    }
+}
+
+/// Returns the names of a node's children and its `Stat`, with the node type from `typed`.
+fn decode_listing(
+    path: &str,
+    listing: OwnedReply,
+    typed: Option<OwnedReply>,
+) -> Result<(Vec<String>, Stat), CliError> {
+    let listing = listing.checked(path)?;
+    let (names, mut stat) = listing.reply().children_and_stat()?;
+    if let Some(typed) = typed
+        && let Response::Stat(typed) = typed.checked(path)?.response()?
+    {
+        stat.ephemeral_owner = typed.ephemeral_owner;
+    }
+    Ok((names.into_iter().map(Into::into).collect(), stat))
+}
+
+/// Returns why the walk skips a node that it could not list, or fails if the error ends the walk.
+fn skipped(node: &KnownNode, error: CliError) -> Result<ListedNode, CliError> {
+    let KnownNode { path, depth, .. } = node;
+    if *depth == 0 {
+        Err(error)
+    } else if error.is(Code::NO_AUTH) {
+        Ok(ListedNode::Unreadable(error.to_string()))
+    } else if !error.is(Code::NO_NODE) {
+        Err(error)
+    } else if path.contains(char::REPLACEMENT_CHARACTER) {
+        // Keeper allows such a name. The node is not gone, but no request can name it.
+        let message = format!("cannot read {path:?}: its name is not UTF-8");
+        Ok(ListedNode::Unreadable(message))
+    } else {
+        Ok(ListedNode::Deleted)
     }
 }
 

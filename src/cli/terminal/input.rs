@@ -4,6 +4,9 @@ use crate::error::CliError;
 use clap::Args;
 use std::io::Read;
 
+/// Size limit of the input for one node. The largest node, of 65 MiB, fits even in base64.
+pub(crate) const NODE_INPUT_BYTES_MAX: u64 = 96 << 20;
+
 #[derive(Args, Debug)]
 pub(crate) struct DataInput {
     /// Data to store in the node.
@@ -23,11 +26,7 @@ impl DataInput {
         let given = match (&self.data, self.stdin) {
             (Some(text), _) => Some(text.as_bytes().to_vec()),
             (None, false) => None,
-            (None, true) => {
-                let mut bytes = Vec::new();
-                std::io::stdin().lock().read_to_end(&mut bytes)?;
-                Some(bytes)
-            }
+            (None, true) => Some(read_stdin()?),
         };
         match given {
             Some(text) if self.base64 => {
@@ -43,4 +42,19 @@ impl DataInput {
             given => Ok(given),
         }
     }
+}
+
+fn read_stdin() -> Result<Vec<u8>, CliError> {
+    let mut bytes = Vec::new();
+    let stdin = std::io::stdin().lock();
+    stdin
+        .take(NODE_INPUT_BYTES_MAX + 1)
+        .read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > NODE_INPUT_BYTES_MAX {
+        return Err(CliError::Failed(format!(
+            "the data is too large: standard input exceeds {} MiB, which no node can hold",
+            NODE_INPUT_BYTES_MAX >> 20
+        )));
+    }
+    Ok(bytes)
 }

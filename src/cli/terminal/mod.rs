@@ -2,6 +2,7 @@
 
 pub(crate) mod ensemble_prompt;
 pub(crate) mod input;
+pub(crate) mod interrupt;
 pub(crate) mod progress;
 pub(crate) mod table;
 pub(crate) mod typed_flags;

@@ -1,17 +1,15 @@
 //! Progress reporting and Ctrl-C handling for long operations. Progress goes to standard error if
 //! that is a terminal.
 
+use super::interrupt::DeferredSignals;
 use crate::error::CliError;
-use signal_hook::consts::SIGINT;
-use signal_hook::flag;
 use std::io::{IsTerminal, Write};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 const SHOW_EVERY: Duration = Duration::from_millis(200);
 
-/// Counts processed nodes. While it exists, Ctrl-C stops the operation only between steps.
+/// Counts processed nodes. While it exists, SIGINT and SIGTERM stop the operation only between
+/// steps.
 pub(crate) struct NodeProgress {
     /// Past participle for messages, such as "deleted".
     done_what: &'static str,
@@ -21,15 +19,11 @@ pub(crate) struct NodeProgress {
     terminal: bool,
     shown: Option<Instant>,
     started: Instant,
-    stop: Arc<AtomicBool>,
-    signal: Option<signal_hook::SigId>,
+    signals: DeferredSignals,
 }
 
 impl NodeProgress {
     pub(crate) fn new(done_what: &'static str, total: u64) -> NodeProgress {
-        let stop = Arc::new(AtomicBool::new(false));
-        // If registration fails, Ctrl-C just ends the process immediately.
-        let signal = flag::register(SIGINT, stop.clone()).ok();
         let terminal = std::io::stderr().is_terminal();
         NodeProgress {
             done_what,
@@ -38,17 +32,19 @@ impl NodeProgress {
             terminal,
             shown: None,
             started: Instant::now(),
-            stop,
-            signal,
+            signals: DeferredSignals::new(),
         }
     }
 
-    /// Adds to the count of processed nodes. Fails if the user has pressed Ctrl-C.
-    pub(crate) fn add(&mut self, nodes: usize) -> Result<(), CliError> {
+    /// Adds to the count of processed nodes, at a point where the operation cannot stop.
+    pub(crate) fn count(&mut self, nodes: usize) {
         self.done += nodes as u64;
-        if self.stop.load(Ordering::Relaxed) {
-            return Err(CliError::Signal(SIGINT));
-        }
+    }
+
+    /// Adds to the count of processed nodes. Fails if a signal has arrived.
+    pub(crate) fn add(&mut self, nodes: usize) -> Result<(), CliError> {
+        self.count(nodes);
+        self.signals.check()?;
         let since = self.shown.unwrap_or(self.started);
         if self.terminal && since.elapsed() >= SHOW_EVERY {
             self.shown = Some(Instant::now());
@@ -89,9 +85,6 @@ impl Drop for NodeProgress {
     fn drop(&mut self) {
         if self.shown.is_some() {
             let _ = write!(std::io::stderr(), "\r\x1b[K");
-        }
-        if let Some(signal) = self.signal {
-            signal_hook::low_level::unregister(signal);
         }
     }
 }
@@ -145,6 +138,7 @@ impl Drop for ByteProgress {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use signal_hook::consts::SIGINT;
 
     #[test]
     fn ctrl_c_stops_between_steps_and_reports_progress() {

@@ -16,6 +16,7 @@
 //! Passwords never appear in errors or `Debug` output.
 
 use super::password::Password;
+use super::text_file::{NOT_UTF8, is_garbled};
 use falconer_auth::sasl::SaslUsers;
 use std::fmt;
 use std::path::PathBuf;
@@ -99,6 +100,8 @@ pub struct JaasSection {
 pub enum BadJaas {
     #[error("line {0}: invalid JAAS syntax")]
     Syntax(usize),
+    #[error("line {0}: {NOT_UTF8}")]
+    NotUtf8(usize),
     #[error("has no section {0}")]
     NoSection(String),
     #[error(
@@ -189,6 +192,11 @@ impl JaasSection {
             expanded += rest;
             if expanded.is_empty() && !value.0.is_empty() {
                 return Err(format!("refers to an empty property in {option}"));
+            }
+            if is_garbled(&expanded) {
+                return Err(format!(
+                    "refers to a property in {option} that is {NOT_UTF8}"
+                ));
             }
             *value = Password(expanded);
         }
@@ -296,7 +304,8 @@ impl JaasLexer<'_> {
             return Ok(Some(JaasToken::Mark(first)));
         }
         if first == '"' {
-            return Ok(Some(self.quoted()));
+            let value = self.quoted();
+            return self.text_token(value);
         }
         let end = self
             .rest
@@ -309,11 +318,18 @@ impl JaasLexer<'_> {
             .unwrap_or(end);
         let (word, rest) = self.rest.split_at(end);
         self.rest = rest;
-        Ok(Some(JaasToken::Text(word.into())))
+        self.text_token(word.into())
+    }
+
+    fn text_token(&self, text: String) -> Result<Option<JaasToken>, BadJaas> {
+        if is_garbled(&text) {
+            return Err(BadJaas::NotUtf8(self.line()));
+        }
+        Ok(Some(JaasToken::Text(text)))
     }
 
     /// Reads a quoted string. As in Java, the end of the line closes it too.
-    fn quoted(&mut self) -> JaasToken {
+    fn quoted(&mut self) -> String {
         let mut value = String::new();
         let mut chars = self.rest[1..].chars();
         while let Some(c) = chars.next().filter(|c| !matches!(c, '"' | '\n' | '\r')) {
@@ -324,7 +340,7 @@ impl JaasLexer<'_> {
             });
         }
         self.rest = chars.as_str();
-        JaasToken::Text(value)
+        value
     }
 
     fn expect(&mut self, mark: char) -> Result<(), BadJaas> {

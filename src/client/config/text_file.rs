@@ -3,46 +3,60 @@
 
 use super::error::{ConfigError, ConfigLocation};
 use super::properties::java_properties;
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
-/// Reads a text file: UTF-8, or UTF-16 with a byte order mark. Except in TOML, a byte that is not
-/// UTF-8 is read as Latin-1, as Java reads properties.
+/// Size limit of a configuration file, which ends an endless input such as `/dev/zero`.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// The error for text in another encoding, such as Latin-1.
+pub const NOT_UTF8: &str = "not UTF-8 text; save the file as UTF-8";
+/// The error for text with a NUL, which UTF-16 has in every ASCII character.
+pub const UNMARKED_UTF16: &str =
+    "contains a NUL, as UTF-16 without a byte order mark does; save the file as UTF-8";
+
+/// Reads a text file: UTF-8, or the encoding of its byte order mark.
+///
+/// Except in TOML, a comment may be in any encoding. Invalid bytes therefore become U+FFFD, and the
+/// parser rejects each value that [`is_garbled`].
 pub fn read(path: &Path) -> Result<String, ConfigError> {
-    let bytes = std::fs::read(path).map_err(|error| ConfigError::Unreadable {
+    let bytes = read_bytes(path).map_err(|error| ConfigError::Unreadable {
         file: path.to_owned(),
         error,
     })?;
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-        Ok(String::from_utf16_lossy(&units))
+    let (text, _, has_errors) = encoding_rs::UTF_8.decode(&bytes);
+    let error_at = |at: usize, what: &str| ConfigError::Syntax {
+        place: ConfigLocation::line(path, line_of(&text, at)),
+        what: what.into(),
     };
-    let bytes = match &bytes[..] {
-        [0xff, 0xfe, rest @ ..] => return utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => return utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => rest,
-    };
-    let text: String = bytes
-        .utf8_chunks()
-        .flat_map(|chunk| {
-            chunk
-                .valid()
-                .chars()
-                .chain(chunk.invalid().iter().map(|&b| b.into()))
-        })
-        .collect();
-    match std::str::from_utf8(bytes) {
-        Err(error) if is_toml(path, &text) => {
-            let line = 1 + bytes[..error.valid_up_to()]
-                .iter()
-                .filter(|&&b| b == b'\n')
-                .count();
-            Err(ConfigError::Syntax {
-                place: ConfigLocation::line(path, line),
-                what: "not UTF-8 text".into(),
-            })
-        }
-        _ => Ok(text),
+    if let Some(at) = text.find('\0') {
+        return Err(error_at(at, UNMARKED_UTF16));
     }
+    if let Some(at) = text.find(char::REPLACEMENT_CHARACTER)
+        && has_errors
+        && is_toml(path, &text)
+    {
+        return Err(error_at(at, NOT_UTF8));
+    }
+    Ok(text.into_owned())
+}
+
+fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?
+        .take(FILE_BYTES_MAX + 1)
+        .read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        let what = format!("it exceeds the limit of {} MiB", FILE_BYTES_MAX >> 20);
+        return Err(io::Error::new(ErrorKind::FileTooLarge, what));
+    }
+    Ok(bytes)
+}
+
+/// Whether a value had bytes that [`read`] could not decode.
+pub fn is_garbled(value: &str) -> bool {
+    value.contains(char::REPLACEMENT_CHARACTER)
 }
 
 /// Whether the file is TOML rather than Java properties: its name ends in `.toml`, or it has a

@@ -56,20 +56,13 @@ def test_an_existing_parent_does_not_issue_a_restored_name_again(queue):
     assert (session.get_data("/app/queue")[0], next_item(session)) == (b"newer", "0000000003")
 
 
-def test_other_commands_report_the_open_parents_of_a_protected_node(queue):
+def test_a_new_parent_does_not_issue_the_name_of_a_copy_again(queue):
     server, session, _ = queue
     item = "/app/queue/item-0000000001"
     dump = falconer("dump", item, "--server", server.hosts).stdout
-    commands = {
-        "/create": ("create", "-p", "/create/x", "", "ip:127.0.0.1:cdrwa"),
-        "/cp": ("cp", item, "/cp/item-0000000001"),
-        "/load": ("load", "/load/item-0000000001"),
-        "/mirror": ("mirror", server.hosts + item, "/mirror/x", "--once"),
-    }
-    for parent, words in commands.items():
-        assert f"created {parent} with the open ACL" in falconer(*words, "--server", server.hosts, stdin=dump).stderr.decode()
+    falconer("cp", item, "/cp/item-0000000001", "--server", server.hosts)
+    falconer("load", "/load/item-0000000001", "--server", server.hosts, stdin=dump)
     assert [next_item(session, parent) for parent in ("/cp", "/load")] == ["0000000002"] * 2
-    assert not falconer("create", "-p", "/open/x", "--server", server.hosts).stderr
 
 
 @pytest.mark.time_limit(120)

@@ -179,6 +179,7 @@ def read_only_dump(child_bytes):
 
 @pytest.mark.parametrize("child_bytes", [1, 600_000])
 def test_read_only_parents_are_loaded_and_copied(target, root, child_bytes):
+    wire.open_session(target.port).create(root)
     falconer("load", f"{root}/loaded", "--server", target.hosts, stdin=read_only_dump(child_bytes))
     falconer("cp", "-r", f"{root}/loaded", f"{root}/copy", "--server", target.hosts)
     nodes = describe(wire.open_session(target.port), f"{root}/copy", types=False)
@@ -229,6 +230,8 @@ def test_a_mirror_that_cannot_copy_a_counter_fails(source, target, session, root
 
 
 def test_a_mirror_accepts_a_read_only_subtree_that_was_loaded(source, target, session, root):
+    for server in (source, target):
+        wire.open_session(server.port).create(root)
     falconer("load", f"{root}/fixed", "--server", source.hosts, stdin=read_only_dump(1))
     mirror = ("mirror", source.hosts + root, target.hosts + root, "--once")
     assert b"`dump` and `load`" in falconer(*mirror, code=1).stderr

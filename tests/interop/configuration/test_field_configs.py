@@ -187,6 +187,10 @@ def test_files_as_editors_save_them(tmp_path, encoding, newline):
     save("myid", "7\n")
     lines = [f"dataDir={tmp_path}", "# für den Laden", f"java.security.auth.login.config={jaas}", "letAnySaslUserDoX=jeder\\", "  männ"]
     file = save("zoo.cfg", "\n".join(lines))
+    if encoding == "cp1252":
+        assert "zoo.cfg:4: letAnySaslUserDoX: not UTF-8" in check(file).stderr
+        lines[-1] = "  m\\u00e4nn"
+        save("zoo.cfg", "\n".join(lines))
     found = settings_of(file)
     assert (found["server"]["id"], found["sasl"]["every_user"]) == (7, "jedermänn")
     assert "contains passwords" in check(file).stderr
@@ -195,6 +199,16 @@ def test_files_as_editors_save_them(tmp_path, encoding, newline):
         assert settings_of(save("falconer.toml", "[client]\nport = 5\n"))["client"]["port"] == 5
         save("java.env", "JVMFLAGS=-Dzookeeper.snapCount=5\n")
         assert settings_of(file)["data"]["snapshot_txns"] == 5
+
+
+@pytest.mark.falconer_only("--check is Falconer's own")
+def test_text_in_another_encoding_is_rejected_with_its_line(tmp_path):
+    file, jaas = tmp_path / "zoo.cfg", tmp_path / "jaas.conf"
+    file.write_text(f"dataDir={tmp_path}\n", encoding="utf-16-le")
+    assert "zoo.cfg:1: contains a NUL, as UTF-16 without a byte order mark" in check(file).stderr
+    file.write_text(f"dataDir={tmp_path}\njava.security.auth.login.config={jaas}\n")
+    jaas.write_text('Server {\n org.apache.zookeeper.server.auth.DigestLoginModule required user_bob="geheimnüs"; };', encoding="latin-1")
+    assert "line 2: not UTF-8" in check(file).stderr
 
 
 @pytest.mark.falconer_only("the oracle is java.util.Properties")
@@ -210,7 +224,12 @@ def test_the_syntax_is_that_of_java_properties(tmp_path):
     for file, line in zip(files, expected, strict=True):
         done = check(file)
         found = tomllib.loads(done.stdout)["data"]["dir"] if done.returncode == 0 else ""
-        assert found == bytes.fromhex(line).decode(), (file.read_bytes(), done.stderr)
+        wanted = bytes.fromhex(line).decode()
+        # Java reads this byte as Latin-1.
+        if "\xfc" in wanted:
+            assert "not UTF-8" in done.stderr, (file.read_bytes(), done.stdout)
+        else:
+            assert found == wanted, (file.read_bytes(), done.stderr)
 
 
 @pytest.mark.falconer_only("the oracle is bash")

@@ -64,7 +64,8 @@ def test_every_field_is_kept_and_compared(make_server, tmp_path):
     falconer("setquota", "-n", 100, "/t", "--server", old.hosts)
 
     plain = make_server().start()
-    assert b"looks like ClickHouse" in falconer("mirror", f"{old.hosts}/", f"{plain.hosts}/", "--once").stderr
+    assert b"looks like ClickHouse" in falconer("mirror", f"{old.hosts}/", f"{plain.hosts}/", "--once", code=1).stderr
+    falconer("mirror", f"{old.hosts}/", f"{plain.hosts}/", "--once", "--reset-versions")
     mirrored = kazoo_client(plain)
     assert mirrored.get("/keeper/feature_flags")[0] != b"\xff"
     # The request with which a current ClickHouse alters a table.

@@ -107,8 +107,6 @@ def test_the_commands_of_the_reference(app):
         output = app.run(command)
         if "jsonl" in command:
             output = output.replace(f',"acl":"{OWN_ACL}"', "")
-        # Only the warning about the open parent of a protected copy is new.
-        output = re.sub(r"falconer: created /app/backup with the open ACL.*\n", "", output)
         assert output.replace("/app", "").split() == shown.replace("/app", "").split(), command
     app.site.run("ops", "falconer delquota /app/restored")
 

@@ -1,18 +1,23 @@
 //! The text format of `dump` and `load`: one JSON object per node.
 //!
+//! The first line announces an end mark, and the last line carries it, so that a truncated dump is
+//! detected. Dumps of releases before 0.8.0 and handwritten ones have neither.
+//!
 //! A line states its node's sequence counter only if the children do not imply it. Dumps of release
 //! 0.1.0 never state it.
 
 use super::SubtreeEntry;
+use super::json_stream::JsonStream;
 use super::sequence::{STEPS_MAX, count_children, parent};
+use crate::error::CliError;
 use crate::output::NodeDataJson;
 use crate::path;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use falconer_core::tree::owner::{NodeOwner, TTL_MS_MAX};
-use falconer_wire::acl_text as acl;
+use falconer_wire::acl_text::{self, EncodedAcl};
 use serde::{Deserialize, Serialize};
-use std::borrow::Cow;
+use std::io::{self, Read, Write};
 
 /// Length of the suffix of a sequential node.
 const SUFFIX_DIGITS: usize = 10;
@@ -28,27 +33,67 @@ struct EntryJson {
     data_base64: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     acl: Option<String>,
+    /// Replaces `acl` if the text would be read as another ACL, as for an id with a comma.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    acl_entries: Option<Vec<AclEntryJson>>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     container: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ttl_ms: Option<i64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     next_sequence: Option<u32>,
+    /// Announces that a line has `end_mark`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    expect_end_mark: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    end_mark: bool,
 }
 
-pub(crate) fn to_json(entry: &SubtreeEntry) -> String {
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AclEntryJson {
+    perms: u32,
+    scheme: String,
+    id: String,
+}
+
+/// Whether a dump has all the nodes of its subtree.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Completeness {
+    Complete,
+    /// The announced end mark is missing.
+    Partial,
+}
+
+/// Writes one line for each entry.
+pub(crate) fn write(
+    entries: &[SubtreeEntry],
+    completeness: Completeness,
+    out: &mut impl Write,
+) -> io::Result<()> {
+    for (at, entry) in entries.iter().enumerate() {
+        let line = EntryJson {
+            expect_end_mark: at == 0,
+            end_mark: at + 1 == entries.len() && completeness == Completeness::Complete,
+            ..to_json(entry)
+        };
+        writeln!(out, "{}", serde_json::to_string(&line)?)?;
+    }
+    Ok(())
+}
+
+fn to_json(entry: &SubtreeEntry) -> EntryJson {
     let (data, data_base64) = match NodeDataJson::of(entry.data.as_deref()) {
         NodeDataJson::Text(text) => (text.map(Into::into), None),
         NodeDataJson::Binary(text) => (None, Some(text)),
     };
-    let line = EntryJson {
+    let (acl, acl_entries) = entry.acl.as_ref().map_or((None, None), acl_to_json);
+    EntryJson {
         path: entry.path.clone(),
         data,
         data_base64,
-        acl: entry
-            .acl
-            .as_ref()
-            .map(|list| acl::text(&list.list()).join(",")),
+        acl,
+        acl_entries,
         container: entry.owner == NodeOwner::Container,
         ttl_ms: if let NodeOwner::Ttl(ttl_ms) = entry.owner {
             Some(ttl_ms)
@@ -56,69 +101,45 @@ pub(crate) fn to_json(entry: &SubtreeEntry) -> String {
             None
         },
         next_sequence: entry.next_sequence,
-    };
-    serde_json::to_string(&line).expect("plain values always serialize")
-}
-
-/// Parses a dump. Accepts any white space between the objects, and the encodings that editors and
-/// shells on Windows produce.
-pub(crate) fn parse(bytes: &[u8]) -> Result<Vec<SubtreeEntry>, String> {
-    let text = decode(bytes)?;
-    // Some Windows tools end a text file with Ctrl-Z.
-    let text = text
-        .trim_start_matches('\u{feff}')
-        .trim_end_matches('\u{1a}');
-    let mut objects = serde_json::Deserializer::from_str(text).into_iter::<EntryJson>();
-    let mut entries = Vec::new();
-    while let Some(object) = objects.next() {
-        let object = object.map_err(|error| {
-            let message = error.to_string();
-            format!(
-                "line {}: {}",
-                error.line(),
-                message
-                    .rsplit_once(" at line ")
-                    .map_or(&*message, |(cause, _)| cause)
-            )
-        })?;
-        let end = objects.byte_offset();
-        entries.push(
-            entry(object)
-                .map_err(|error| format!("line {}: {error}", line_at(text.as_bytes(), end)))?,
-        );
+        expect_end_mark: false,
+        end_mark: false,
     }
-    Ok(entries)
 }
 
-fn line_at(text: &[u8], offset: usize) -> usize {
-    text[..offset].split(|byte| *byte == b'\n').count()
+/// Returns the ACL either as text or as entries.
+fn acl_to_json(acl: &EncodedAcl) -> (Option<String>, Option<Vec<AclEntryJson>>) {
+    let text = acl_text::text(&acl.list()).join(",");
+    if acl_text::encoded(&text).as_ref() == Ok(acl) {
+        return (Some(text), None);
+    }
+    let list = acl.list();
+    let entries = list.iter().map(|entry| AclEntryJson {
+        perms: entry.perms,
+        scheme: entry.scheme.into(),
+        id: entry.id.into(),
+    });
+    (None, Some(entries.collect()))
 }
 
-/// Decodes UTF-8 or UTF-16. A dump starts with an ASCII character, so UTF-16 shows even without a
-/// byte order mark.
-fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
-    let unit = match bytes {
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => u16::from_be_bytes,
-        _ => {
-            let invalid = |error: std::str::Utf8Error| {
-                format!(
-                    "line {}: not UTF-8; save the file as UTF-8",
-                    line_at(bytes, error.valid_up_to())
-                )
-            };
-            return std::str::from_utf8(bytes)
-                .map(Cow::Borrowed)
-                .map_err(invalid);
-        }
-    };
-    let (units, rest) = bytes.as_chunks();
-    let text =
-        char::decode_utf16(units.iter().map(|bytes| unit(*bytes))).collect::<Result<String, _>>();
-    text.ok()
-        .filter(|_| rest.is_empty())
-        .map(Cow::Owned)
-        .ok_or_else(|| "the input is not valid UTF-16; save the file as UTF-8".into())
+/// Calls `take` for each node of a dump. Accepts any white space between the objects, and any
+/// order.
+pub(crate) fn read(
+    input: impl Read,
+    mut take: impl FnMut(SubtreeEntry) -> Result<(), CliError>,
+) -> Result<Completeness, CliError> {
+    let mut objects = JsonStream::new(input);
+    let mut announcements = 0;
+    let mut end_marks = 0;
+    while let Some(object) = objects.next::<EntryJson>()? {
+        announcements += usize::from(object.expect_end_mark);
+        end_marks += usize::from(object.end_mark);
+        take(entry(object).map_err(|why| objects.error(why))?)?;
+    }
+    Ok(if end_marks < announcements {
+        Completeness::Partial
+    } else {
+        Completeness::Complete
+    })
 }
 
 fn entry(line: EntryJson) -> Result<SubtreeEntry, String> {
@@ -138,7 +159,17 @@ fn entry(line: EntryJson) -> Result<SubtreeEntry, String> {
         (false, Some(ttl_ms @ 1..=TTL_MS_MAX)) => NodeOwner::Ttl(ttl_ms),
         (false, Some(_)) => return Err(format!("ttl_ms must be between 1 and {TTL_MS_MAX}")),
     };
-    let acl = line.acl.as_deref().map(acl::encoded).transpose()?;
+    let acl = match (line.acl, line.acl_entries) {
+        (Some(_), Some(_)) => return Err("acl and acl_entries cannot both be set".into()),
+        (text, None) => text.as_deref().map(acl_text::encoded).transpose()?,
+        (None, Some(entries)) => {
+            let entries: Vec<_> = entries
+                .iter()
+                .map(|entry| (entry.perms, &*entry.scheme, &*entry.id))
+                .collect();
+            Some(EncodedAcl::write(&entries))
+        }
+    };
     Ok(SubtreeEntry {
         data,
         acl,
@@ -187,16 +218,83 @@ pub(crate) fn fill_implied_counters(entries: &mut [SubtreeEntry]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::prelude::*;
 
-    #[test]
-    fn lines_round_trip() {
-        for line in [
-            r#"{"path":"/"}"#,
-            r#"{"path":"/a","data":"","next_sequence":7}"#,
-            r#"{"path":"/a","data":"x\n","acl":"digest:ann:aGFzaA==:r,world:anyone:c","container":true}"#,
-            r#"{"path":"/a/b","data_base64":"/wA=","ttl_ms":60000}"#,
-        ] {
-            assert_eq!(to_json(&parse(line.as_bytes()).unwrap()[0]), line);
+    fn parse(bytes: &[u8]) -> Result<(Vec<SubtreeEntry>, Completeness), String> {
+        let mut entries = Vec::new();
+        let read = read(bytes, |entry| {
+            entries.push(entry);
+            Ok(())
+        });
+        Ok((entries, read.map_err(|error| error.to_string())?))
+    }
+
+    fn any_acl() -> impl Strategy<Value = EncodedAcl> {
+        let permissions = prop_oneof![4 => 0..32_u32, 1 => any::<u32>()];
+        let id = "(CN=|O=|[,:=\\\\ ]|r|cdrwa|world:anyone|x509:|é){0,8}";
+        prop::collection::vec((permissions, "x509|sasl|digest|ip", id), 1..4).prop_map(|entries| {
+            let entries: Vec<_> = entries
+                .iter()
+                .map(|(perms, scheme, id)| (*perms, &**scheme, &**id))
+                .collect();
+            EncodedAcl::write(&entries)
+        })
+    }
+
+    fn any_entry() -> impl Strategy<Value = SubtreeEntry> {
+        let data = prop_oneof![
+            prop::collection::vec(any::<u8>(), 0..8),
+            prop::collection::vec(any::<char>(), 0..8)
+                .prop_map(|text| String::from_iter(text).into_bytes()),
+        ];
+        let owner = prop_oneof![
+            Just(NodeOwner::None),
+            Just(NodeOwner::Container),
+            (1..=TTL_MS_MAX).prop_map(NodeOwner::Ttl),
+        ];
+        let path = "(/[a-c\"é {}]{1,3}){1,3}";
+        (
+            path,
+            prop::option::of(data),
+            prop::option::of(any_acl()),
+            owner,
+            any::<Option<u32>>(),
+        )
+            .prop_map(|(path, data, acl, owner, next_sequence)| SubtreeEntry {
+                data,
+                acl,
+                owner,
+                next_sequence,
+                ..SubtreeEntry::at(path)
+            })
+    }
+
+    fn dump_of(entries: &[SubtreeEntry]) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        write(entries, Completeness::Complete, &mut bytes).unwrap();
+        bytes
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            cases: 64,
+            rng_seed: prop::test_runner::RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn any_nodes_come_back_exactly(entries in prop::collection::vec(any_entry(), 1..20)) {
+            prop_assert_eq!(parse(&dump_of(&entries)), Ok((entries, Completeness::Complete)));
+        }
+
+        #[test]
+        fn no_prefix_is_a_complete_dump(entries in prop::collection::vec(any_entry(), 1..4)) {
+            let dump = dump_of(&entries);
+            // The final newline is optional.
+            for length in 1..dump.len() - 1 {
+                let prefix = parse(&dump[..length]);
+                prop_assert!(!matches!(prefix, Ok((_, Completeness::Complete))), "{length}");
+            }
         }
     }
 

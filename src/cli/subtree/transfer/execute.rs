@@ -4,20 +4,21 @@
 //! Each write is conditional on the version that was read, so a concurrent change is never
 //! overwritten.
 
-use super::builder::Builder;
-use super::plan::{ChangePlan, RejectedChange, TXN_BYTES_MAX, encoded_bytes, set_acl};
+use super::acl_changes::{AclChanges, AclReport};
+use super::builder;
+use super::plan::{ChangePlan, RejectedChange, TXN_BYTES_MAX, encoded_bytes, transactions};
 use super::sequence;
 use super::{SubtreeEntry, trial};
-use crate::connection::{ClientConnection, WINDOW};
+use crate::connection::ClientConnection;
 use crate::error::CliError;
+use crate::path::join;
 use crate::terminal::progress::NodeProgress;
 use falconer_runtime::logging::stderr_line;
+use falconer_wire::acl_text::EncodedAcl;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::limits::MULTI_OPS_MAX;
 use falconer_wire::request::{CreateRequest, MultiOps, OPEN_ACL, Request};
 use std::collections::VecDeque;
-use std::ops::Range;
 
 /// Number of counter steps from which the user is told why the command takes long.
 const SLOW_COUNTER_STEPS: u64 = 1_000_000;
@@ -40,12 +41,10 @@ impl ChangePlan {
         // The ACL of a new parent may be what denies the permission.
         let is_denied = rejected
             .as_ref()
-            .is_some_and(|change| change.code == Code::NO_AUTH);
-        if is_denied
-            && progress.done() == 0
-            && let Some(builder) = Builder::for_plan(self, connection)
-        {
-            return builder.execute(self, in_steps, progress);
+            .is_some_and(RejectedChange::is_denied_by_parent);
+        if is_denied && progress.done() == 0 {
+            let retried = builder::execute(self, connection, in_steps, progress)?;
+            return Ok(retried.unwrap_or(rejected));
         }
         Ok(rejected)
     }
@@ -57,8 +56,7 @@ impl ChangePlan {
         in_steps: bool,
         progress: &mut NodeProgress,
     ) -> Result<Option<RejectedChange>, CliError> {
-        let (paths, mut requests): (Vec<&str>, Vec<Request<'_>>) = self.writes(connection).unzip();
-        let steps = steps(&requests);
+        let steps = transactions(self.write_bytes(connection.chroot()));
         if steps.len() > 1 && !in_steps {
             let why = "the changes exceed the request size limit";
             return Err(CliError::Usage(format!(
@@ -66,49 +64,33 @@ impl ChangePlan {
                 steps.len()
             )));
         }
-        let scratches: Vec<String> = self
-            .advance
-            .iter()
-            .map(|advance| advance.scratch(connection))
-            .collect();
-        let counters = || self.advance.iter().zip(&scratches);
-        let counter_bytes: usize = counters()
-            .map(|(advance, scratch)| advance.steps as usize * sequence::step_bytes(scratch))
+        let counter_bytes = self.advance.iter().map(|advance| {
+            advance.steps as usize * sequence::step_bytes(&advance.scratch(connection))
+        });
+        let bytes: usize = self
+            .write_bytes(connection.chroot())
+            .chain(counter_bytes)
             .sum();
-        if self.protect.is_empty()
-            && requests.iter().map(encoded_bytes).sum::<usize>() + counter_bytes <= TXN_BYTES_MAX
-        {
-            let mut advanced = Vec::new();
-            for (advance, scratch) in counters() {
-                requests.extend((0..advance.steps).flat_map(|_| sequence::step(scratch)));
-                advanced.resize(requests.len() - paths.len(), &advance.path);
-            }
-            return Ok(connection.transaction(&requests)?.map(|(failed, code)| {
-                match paths.get(failed) {
-                    Some(path) => RejectedChange::of(&requests[failed], code, path),
-                    None => {
-                        RejectedChange::of_counter(code, advanced[failed - paths.len()].clone())
-                    }
-                }
-            }));
+        if self.protect.is_empty() && bytes <= TXN_BYTES_MAX {
+            return self.commit_at_once(connection);
         }
         if let Some(rejected) = trial::check(self, connection)? {
             return Ok(Some(rejected));
         }
-        for step in steps {
-            if let Some((failed, code)) = commit(connection, &requests[step.clone()], None)? {
-                return Ok(Some(RejectedChange::of(
-                    &requests[step.start + failed],
-                    code,
-                    paths[step.start + failed],
-                )));
+
+        let mut report = AclReport::default();
+        let result = AclChanges::around(self, connection, &mut report, |connection, changes| {
+            let on_commit = |nodes| progress.add(nodes);
+            match self.commit_in_steps(connection, None, changes, on_commit)? {
+                None => self.advance_counters(connection, progress),
+                rejected => Ok(rejected),
             }
-            progress.add(step.len())?;
+        });
+        progress.count(report.changed_count());
+        if !matches!(result, Ok(None)) {
+            report.print_all();
         }
-        match self.advance_counters(connection, progress)? {
-            None => self.set_acls(connection, |nodes| progress.add(nodes)),
-            rejected => Ok(rejected),
-        }
+        result
     }
 
     /// Applies the plan, except for counters, in as many transactions as it takes. `note` is added
@@ -117,31 +99,86 @@ impl ChangePlan {
         &self,
         connection: &mut ClientConnection,
         note: &Request<'_>,
+        report: &mut AclReport,
     ) -> Result<Option<RejectedChange>, CliError> {
-        let (paths, requests): (Vec<&str>, Vec<Request<'_>>) = self.writes(connection).unzip();
-        for step in steps(&requests) {
-            if let Some((failed, code)) = commit(connection, &requests[step.clone()], Some(note))? {
-                return Ok(Some(match step.clone().nth(failed) {
-                    Some(index) => RejectedChange::of(&requests[index], code, paths[index]),
-                    None => RejectedChange::of(note, code, note.path().unwrap_or_default()),
-                }));
-            }
-        }
-        self.set_acls(connection, |_| Ok(()))
+        AclChanges::around(self, connection, report, |connection, changes| {
+            self.commit_in_steps(connection, Some(note), changes, |_| Ok(()))
+        })
     }
 
-    fn writes<'p>(
-        &'p self,
-        connection: &ClientConnection,
-    ) -> impl Iterator<Item = NamedRequest<'p>> {
-        let full = |entry: &SubtreeEntry| connection.full_path(&entry.path);
+    /// Applies the writes and the counters in one transaction.
+    fn commit_at_once(
+        &self,
+        connection: &mut ClientConnection,
+    ) -> Result<Option<RejectedChange>, CliError> {
+        let scratches: Vec<String> = self
+            .advance
+            .iter()
+            .map(|advance| advance.scratch(connection))
+            .collect();
+        let (paths, mut requests): (Vec<&str>, Vec<Request<'_>>) =
+            self.writes(connection.chroot()).unzip();
+        let mut advanced = Vec::new();
+        for (advance, scratch) in self.advance.iter().zip(&scratches) {
+            requests.extend((0..advance.steps).flat_map(|_| sequence::step(scratch)));
+            advanced.resize(requests.len() - paths.len(), &advance.path);
+        }
+        let rejection = |(failed, code): (usize, Code)| match paths.get(failed) {
+            Some(path) => RejectedChange::of(&requests[failed], code, path),
+            None => RejectedChange::of_counter(code, advanced[failed - paths.len()].clone()),
+        };
+        Ok(connection.transaction(&requests)?.map(rejection))
+    }
+
+    /// Commits the writes in order. Calls `on_commit` with the number of nodes in each transaction.
+    fn commit_in_steps(
+        &self,
+        connection: &mut ClientConnection,
+        note: Option<&Request<'_>>,
+        acl_changes: &mut AclChanges<'_>,
+        mut on_commit: impl FnMut(usize) -> Result<(), CliError>,
+    ) -> Result<Option<RejectedChange>, CliError> {
+        let chroot = connection.chroot().to_owned();
+        let mut writes = self.writes(&chroot);
+        for step in transactions(self.write_bytes(&chroot)) {
+            let (paths, requests): (Vec<&str>, Vec<Request<'_>>) =
+                writes.by_ref().take(step.len()).unzip();
+            acl_changes.on_send(&paths);
+            let Some((failed, code)) = commit(connection, &requests, note)? else {
+                on_commit(step.len())?;
+                continue;
+            };
+            return Ok(Some(match (requests.get(failed), note) {
+                (None, Some(note)) => {
+                    RejectedChange::of(note, code, note.path().unwrap_or_default())
+                }
+                _ => {
+                    acl_changes.on_rejected(&paths);
+                    RejectedChange::of(&requests[failed], code, paths[failed])
+                }
+            }));
+        }
+        Ok(None)
+    }
+
+    fn write_bytes(&self, chroot: &str) -> impl Iterator<Item = usize> {
+        self.writes(chroot)
+            .map(|(_, request)| encoded_bytes(&request))
+    }
+
+    /// Builds the requests one by one, because a plan may have millions.
+    fn writes<'p>(&'p self, chroot: &str) -> impl Iterator<Item = NamedRequest<'p>> {
+        let full = move |entry: &SubtreeEntry| match chroot {
+            "" => entry.path.clone(),
+            chroot => join(chroot, &entry.path),
+        };
         let parents = self.parents.iter().map(|path| {
             (
                 path.as_str(),
                 Request::Create(CreateRequest {
                     path: path.into(),
                     data: None,
-                    acl: OPEN_ACL,
+                    acl: self.parent_acl.as_ref().map_or(OPEN_ACL, EncodedAcl::list),
                     mode: CreateMode::Persistent,
                 }),
             )
@@ -197,34 +234,6 @@ impl ChangePlan {
         }
         Ok(None)
     }
-
-    /// Calls `on_set` with the number of ACLs that each round trip has set.
-    fn set_acls(
-        &self,
-        connection: &mut ClientConnection,
-        mut on_set: impl FnMut(usize) -> Result<(), CliError>,
-    ) -> Result<Option<RejectedChange>, CliError> {
-        for entries in self.protect.chunks(WINDOW) {
-            let requests: Vec<Request<'_>> = entries
-                .iter()
-                .map(|entry| set_acl(entry, connection.full_path(&entry.path), entry.aversion))
-                .collect();
-            let codes: Vec<Code> = connection
-                .call_all(&requests)?
-                .iter()
-                .map(|reply| reply.reply().err)
-                .collect();
-            on_set(codes.iter().filter(|code| **code == Code::OK).count())?;
-            if let Some(failed) = codes.iter().position(|code| *code != Code::OK) {
-                return Ok(Some(RejectedChange::of(
-                    &requests[failed],
-                    codes[failed],
-                    &entries[failed].path,
-                )));
-            }
-        }
-        Ok(None)
-    }
 }
 
 /// Sends `requests` and `note` as one transaction. A request too large for that is sent alone,
@@ -246,50 +255,4 @@ fn commit(
         }
     }
     Ok(None)
-}
-
-/// Splits the requests into transactions that fit a server's default limits.
-fn steps(requests: &[Request<'_>]) -> Vec<Range<usize>> {
-    let mut steps = Vec::new();
-    let mut start = 0;
-    let mut bytes = 0;
-    for (at, request) in requests.iter().enumerate() {
-        let own = encoded_bytes(request);
-        if at > start && (bytes + own > TXN_BYTES_MAX || at - start == MULTI_OPS_MAX - 1) {
-            steps.push(start..at);
-            start = at;
-            bytes = 0;
-        }
-        bytes += own;
-    }
-    if start < requests.len() {
-        steps.push(start..requests.len());
-    }
-    steps
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use falconer_wire::limits::FRAME_BYTES_MAX;
-
-    #[test]
-    fn transactions_fit_the_default_request_limit() {
-        let set = |data| Request::SetData {
-            path: "/a".into(),
-            data: Some(data),
-            version: -1,
-        };
-        let small = vec![0; 400_000];
-        let large = vec![0; FRAME_BYTES_MAX];
-        let requests = [
-            set(&small),
-            set(&small),
-            set(&small),
-            set(&large),
-            set(&small),
-        ];
-        assert_eq!(steps(&requests), [0..2, 2..3, 3..4, 4..5]);
-        assert!(steps(&[]).is_empty());
-    }
 }

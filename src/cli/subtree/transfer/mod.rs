@@ -1,36 +1,41 @@
 //! Reads and writes subtrees, with their data, ACLs, node types and sequence counters. Ephemeral
 //! nodes are skipped because they belong to a session.
 
+pub(crate) mod acl_changes;
 mod builder;
 pub(crate) mod dump;
 mod execute;
+pub(crate) mod input;
+mod json_stream;
 pub(crate) mod plan;
 mod rejection;
 pub(crate) mod sequence;
-mod trial;
+pub(super) mod trial;
+mod write;
 
-use crate::connection::{ClientConnection, WINDOW};
+pub(crate) use write::WriteOptions;
+
+use crate::connection::{ClientConnection, OwnedReply, WINDOW};
 use crate::error::CliError;
 use crate::path;
-use crate::subtree::parents::warn_about_open_parents;
 use crate::subtree::walk::{SubtreeWalk, WalkedNode, typed_stat};
-use crate::terminal::progress::NodeProgress;
 use falconer_core::tree::owner::NodeOwner;
 use falconer_runtime::logging::stderr_line;
 use falconer_wire::acl_text::EncodedAcl;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::record::Stat;
-use falconer_wire::request::{CreateRequest, OPEN_ACL, Request, opcode};
+use falconer_wire::request::{AclList, CreateRequest, OPEN_ACL, Request, opcode};
 use falconer_wire::response::Response;
-use plan::ChangePlan;
-use sequence::{CounterAdvance, CounterOptions};
 use std::io::IsTerminal;
 
 /// Number of nodes per pipelined read.
 pub(crate) const READ_AT_ONCE: usize = 64;
+/// Maximum number of attempts to read a node's data and ACL without a change between the two.
+const READ_ATTEMPTS_MAX: usize = 100;
 
 /// A node being copied.
+#[derive(PartialEq, Debug)]
 pub(crate) struct SubtreeEntry {
     pub path: String,
     pub data: Option<Vec<u8>>,
@@ -58,13 +63,16 @@ impl SubtreeEntry {
         }
     }
 
+    fn acl_list(&self) -> AclList<'_> {
+        self.acl.as_ref().map_or(OPEN_ACL, EncodedAcl::list)
+    }
+
     /// Builds the request that creates this node at `path`.
     pub(crate) fn create_request(&self, path: String) -> Request<'_> {
-        let acl = self.acl.as_ref().map_or(OPEN_ACL, EncodedAcl::list);
         let create = |mode| CreateRequest {
             path: path.into(),
             data: self.data.as_deref(),
-            acl,
+            acl: self.acl_list(),
             mode,
         };
         match self.owner {
@@ -84,6 +92,15 @@ pub(crate) struct NodeParts {
     pub is_acl_optional: bool,
     /// If false, containers and TTL nodes look persistent. Requires [`reports_types`].
     pub types: bool,
+}
+
+impl NodeParts {
+    /// For reading the ACLs that a command is about to rely on.
+    const ACL: NodeParts = NodeParts {
+        acl: true,
+        is_acl_optional: false,
+        types: false,
+    };
 }
 
 /// Returns true if the server identifies containers and TTL nodes. ZooKeeper and release 0.1.0 do
@@ -167,81 +184,116 @@ impl Subtree {
 }
 
 /// Reads each node. Paths exclude the chroot. Yields `None` for a node that does not exist.
+///
+/// The ACL and the data of a node take two requests, but both are from the same moment. Otherwise a
+/// copy could pair a secret with the open ACL that the node had just before.
 pub(crate) fn read_nodes(
     from: &mut ClientConnection,
     paths: &[&str],
     parts: NodeParts,
 ) -> Result<Vec<Option<(SubtreeEntry, Stat)>>, CliError> {
-    let mut requests = Vec::new();
-    for path in paths.iter().map(|path| from.full_path(path)) {
-        requests.extend(parts.acl.then(|| Request::GetAcl {
-            path: path.clone().into(),
-        }));
-        requests.extend(parts.types.then(|| typed_stat(path.clone())));
-        requests.push(Request::GetData {
-            path: path.into(),
-            watch: false,
-        });
-    }
-    let mut replies = from.call_all(&requests)?.into_iter();
-    let mut nodes = Vec::with_capacity(paths.len());
-    for &path in paths {
-        let own: Vec<_> = replies
-            .by_ref()
-            .take(requests.len() / paths.len())
-            .collect();
-        if own.iter().any(|reply| reply.reply().err == Code::NO_NODE) {
-            nodes.push(None);
-            continue;
+    let mut nodes: Vec<_> = paths.iter().map(|_| None).collect();
+    let mut unread: Vec<usize> = (0..paths.len()).collect();
+    for _ in 0..READ_ATTEMPTS_MAX {
+        let mut requests = Vec::new();
+        for path in unread.iter().map(|at| from.full_path(paths[*at])) {
+            requests.extend(parts.acl.then(|| Request::GetAcl {
+                path: path.clone().into(),
+            }));
+            requests.extend(parts.types.then(|| typed_stat(path.clone())));
+            requests.push(Request::GetData {
+                path: path.into(),
+                watch: false,
+            });
         }
-        let mut entry = SubtreeEntry::at(path.into());
-        let mut typed = None;
-        for reply in own {
-            match reply.checked(path)?.response()? {
-                Response::Acl(list, _) => {
-                    // The server replaces password hashes with `x` for clients that lack the admin
-                    // permission.
-                    if list
-                        .iter()
-                        .any(|entry| entry.scheme == "digest" && entry.id.ends_with(":x"))
-                    {
-                        let mut what = format!(
-                            "cannot read the full ACL of {path}: authenticate with the admin permission"
-                        );
-                        if parts.is_acl_optional {
-                            what += ", or use --no-acl";
-                        }
-                        return Err(CliError::Failed(what));
-                    }
-                    // ClickHouse Keeper reports the open ACL as an empty list.
-                    entry.acl = (!list.is_open() && list.iter().next().is_some())
-                        .then(|| EncodedAcl::of(&list));
-                }
-                Response::Stat(stat) => typed = Some(stat),
-                Response::Data(data, stat) => {
-                    let data = data.map(Into::into);
-                    let owner = NodeOwner::of(typed.unwrap_or(stat).ephemeral_owner);
-                    let next_sequence = Some(sequence::counter(&typed.unwrap_or(stat)));
-                    let version = stat.version;
-                    let aversion = stat.aversion;
-                    nodes.push(Some((
-                        SubtreeEntry {
-                            data,
-                            owner,
-                            next_sequence,
-                            version,
-                            aversion,
-                            ..entry
-                        },
-                        stat,
-                    )));
-                    break;
-                }
-                _ => unreachable!("the response to one of the three requests"),
+        let mut replies = from.call_all(&requests)?.into_iter();
+        let requests_per_node = 1 + usize::from(parts.acl) + usize::from(parts.types);
+        for at in std::mem::take(&mut unread) {
+            let own = replies.by_ref().take(requests_per_node).collect();
+            match decode_node(paths[at], own, parts)? {
+                NodeRead::Missing => {}
+                NodeRead::Torn => unread.push(at),
+                NodeRead::Whole(entry, stat) => nodes[at] = Some((entry, stat)),
             }
         }
+        if unread.is_empty() {
+            return Ok(nodes);
+        }
     }
-    Ok(nodes)
+    Err(CliError::Failed(format!(
+        "cannot read {}: its ACL changed during each of {READ_ATTEMPTS_MAX} attempts",
+        paths[unread[0]]
+    )))
+}
+
+enum NodeRead {
+    Missing,
+    /// The node was replaced, or its ACL was set, between two of the requests.
+    Torn,
+    Whole(SubtreeEntry, Stat),
+}
+
+fn decode_node(
+    path: &str,
+    replies: Vec<OwnedReply>,
+    parts: NodeParts,
+) -> Result<NodeRead, CliError> {
+    if replies
+        .iter()
+        .any(|reply| reply.reply().err == Code::NO_NODE)
+    {
+        return Ok(NodeRead::Missing);
+    }
+    let mut entry = SubtreeEntry::at(path.into());
+    let mut acl_stat = None;
+    let mut typed = None;
+    for reply in replies {
+        match reply.checked(path)?.response()? {
+            Response::Acl(list, stat) => {
+                entry.acl = copyable_acl(path, &list, parts)?;
+                acl_stat = Some(stat);
+            }
+            Response::Stat(stat) => typed = Some(stat),
+            Response::Data(data, stat) => {
+                let acl_identity = |stat: Stat| (stat.czxid, stat.aversion);
+                if acl_stat.is_some_and(|earlier| acl_identity(earlier) != acl_identity(stat)) {
+                    return Ok(NodeRead::Torn);
+                }
+                let typed = typed.unwrap_or(stat);
+                entry.data = data.map(Into::into);
+                entry.owner = NodeOwner::of(typed.ephemeral_owner);
+                entry.next_sequence = Some(sequence::counter(&typed));
+                entry.version = stat.version;
+                entry.aversion = stat.aversion;
+                return Ok(NodeRead::Whole(entry, stat));
+            }
+            _ => unreachable!("the response to one of the three requests"),
+        }
+    }
+    unreachable!("the last request of each node is getData")
+}
+
+/// Returns `None` for the open ACL.
+fn copyable_acl(
+    path: &str,
+    list: &AclList<'_>,
+    parts: NodeParts,
+) -> Result<Option<EncodedAcl>, CliError> {
+    // The server replaces password hashes with `x` for clients that lack the admin permission.
+    if list
+        .iter()
+        .any(|entry| entry.scheme == "digest" && entry.id.ends_with(":x"))
+    {
+        let mut what =
+            format!("cannot read the full ACL of {path}: authenticate with the admin permission");
+        if parts.is_acl_optional {
+            what += ", or use --no-acl";
+        }
+        return Err(CliError::Failed(what));
+    }
+    // ClickHouse Keeper reports the open ACL as an empty list.
+    let is_open = list.is_open() || list.iter().next().is_none();
+    Ok((!is_open).then(|| EncodedAcl::of(list)))
 }
 
 /// Returns the `Stat` of each node, or `None` if it does not exist. Paths include the chroot.
@@ -276,141 +328,4 @@ pub(crate) fn stats(
         }
     }
     Ok(stats)
-}
-
-/// Writes `entries` below `root`, and creates its missing parents. With `overwrite`, existing nodes
-/// get the new data; otherwise they are an error. An error after the first transaction reports how
-/// many nodes were written.
-pub(crate) fn write_subtree(
-    connection: &mut ClientConnection,
-    root: &str,
-    mut entries: Vec<SubtreeEntry>,
-    overwrite: bool,
-    counters: &CounterOptions,
-) -> Result<(), CliError> {
-    entries.sort_unstable_by(|a, b| a.path.split('/').cmp(b.path.split('/')));
-    if let Some(twice) = entries.windows(2).find(|pair| pair[0].path == pair[1].path) {
-        return Err(CliError::Failed(format!(
-            "the input contains {} twice",
-            twice[0].path
-        )));
-    }
-    for entry in &mut entries {
-        entry.path = path::join(root, &entry.path);
-    }
-    let with_types = reports_types(connection)?;
-    let existing = stats(
-        connection,
-        &entries
-            .iter()
-            .map(|entry| connection.full_path(&entry.path))
-            .collect::<Vec<_>>(),
-        with_types,
-    )?;
-    let mut plan = ChangePlan::default();
-    let mut counter_gaps = Vec::new();
-    for (entry, stat) in entries.into_iter().zip(existing) {
-        counter_gaps.extend(CounterAdvance::toward(
-            &entry,
-            stat.as_ref().map_or(0, sequence::counter),
-        ));
-        match stat {
-            None => plan.create.push(entry),
-            Some(stat) if overwrite => {
-                check_same_type(&entry, NodeOwner::of(stat.ephemeral_owner), with_types)?;
-                plan.set.push(entry);
-            }
-            // The root node always exists, so it is not a conflict.
-            Some(_) if entry.path == path::ROOT => {
-                if entry.acl.is_some() || entry.data.is_some_and(|data| !data.is_empty()) {
-                    stderr_line!(
-                        "the data and the ACL of / are not copied, because it already exists"
-                    );
-                }
-            }
-            Some(_) => {
-                return Err(CliError::refused(
-                    opcode::CREATE,
-                    Code::NODE_EXISTS,
-                    &entry.path,
-                ));
-            }
-        }
-    }
-    check_same_acls(connection, &plan.set)?;
-    plan.plan_parents(connection, root)?;
-    // A new parent must not issue the name of a sequential `root` again. Larger numbers are more
-    // likely timestamps.
-    if let Some((parent, number)) = sequence::parent(root).zip(sequence::suffix(root))
-        && !plan.parents.is_empty()
-        && number < sequence::STEPS_MAX
-    {
-        counter_gaps.push(CounterAdvance {
-            path: parent.into(),
-            steps: number + 1,
-            may_expire: false,
-        });
-    }
-    plan.plan_counters(counter_gaps, counters)?;
-    let mut progress = NodeProgress::new("written", (plan.create.len() + plan.set.len()) as u64);
-    let done = plan
-        .execute(connection, true, &mut progress)
-        .and_then(|rejected| rejected.map_or(Ok(()), |rejected| Err(rejected.error())));
-    done.map_err(|error| progress.stopped(error))?;
-    drop(progress);
-    if plan.create.first().is_some_and(|top| top.acl.is_some()) {
-        warn_about_open_parents(&plan.parents, &connection.full_path(root));
-    }
-    Ok(())
-}
-
-/// Fails if `entry` would overwrite a node with another lifetime. Without `is_known`, containers
-/// and TTL nodes look persistent.
-fn check_same_type(
-    entry: &SubtreeEntry,
-    existing: NodeOwner,
-    is_known: bool,
-) -> Result<(), CliError> {
-    let why = match existing {
-        NodeOwner::Session(_) => "it is ephemeral",
-        _ if is_known && existing != entry.owner => {
-            "its type or TTL differs from the source's; delete it first"
-        }
-        _ => return Ok(()),
-    };
-    Err(CliError::Failed(format!(
-        "cannot overwrite {}: {why}. Nothing was changed",
-        entry.path
-    )))
-}
-
-/// Fails if protected data would overwrite a node that has another ACL. Setting the ACL afterwards
-/// would expose the data in between.
-fn check_same_acls(
-    connection: &mut ClientConnection,
-    entries: &[SubtreeEntry],
-) -> Result<(), CliError> {
-    let protected: Vec<&SubtreeEntry> =
-        entries.iter().filter(|entry| entry.acl.is_some()).collect();
-    for entries in protected.chunks(READ_AT_ONCE) {
-        let paths: Vec<&str> = entries.iter().map(|entry| entry.path.as_str()).collect();
-        for (entry, existing) in entries.iter().zip(read_nodes(
-            connection,
-            &paths,
-            NodeParts {
-                acl: true,
-                is_acl_optional: false,
-                types: false,
-            },
-        )?) {
-            if existing.is_some_and(|(existing, _)| existing.acl != entry.acl) {
-                let remedy = "set its ACL first, or copy with --no-acl. Nothing was changed";
-                return Err(CliError::Failed(format!(
-                    "cannot overwrite {}: its ACL differs from the source's; {remedy}",
-                    entry.path
-                )));
-            }
-        }
-    }
-    Ok(())
 }

@@ -4,18 +4,17 @@ pub(crate) use super::rejection::RejectedChange;
 
 use super::SubtreeEntry;
 use super::sequence::{CounterAdvance, CounterOptions, count_children, parent};
-use crate::connection::ClientConnection;
 use crate::error::CliError;
 use crate::output::CommandOutput;
-use crate::subtree::parents::missing_parents;
+use crate::subtree::acls;
 use falconer_wire::acl_text::EncodedAcl;
-use falconer_wire::limits::FRAME_BYTES_MAX;
-use falconer_wire::request::{AclList, MultiOps, OPEN_ACL, Request};
+use falconer_wire::limits::{FRAME_BYTES_MAX, MULTI_OPS_MAX};
+use falconer_wire::request::{MultiOps, Request};
 use serde::Serialize;
 use serde_json::json;
 use std::collections::HashSet;
 use std::fmt::{self, Display};
-use std::ops::AddAssign;
+use std::ops::{AddAssign, Range};
 
 /// Size of the operations in one transaction. The rest of a request is reserved for its header and
 /// the `note` operation.
@@ -26,6 +25,8 @@ pub(crate) const TXN_BYTES_MAX: usize = FRAME_BYTES_MAX - 4096;
 pub(crate) struct ChangePlan {
     /// Missing ancestors of the subtree, outermost first. These paths include the chroot.
     pub parents: Vec<String>,
+    /// The ACL with which those are created; `None` for the open ACL.
+    pub parent_acl: Option<EncodedAcl>,
     /// Children first.
     pub delete: Vec<SubtreeEntry>,
     /// Parents first.
@@ -102,14 +103,13 @@ impl ChangePlan {
         Ok(())
     }
 
-    /// Plans the creation of the missing ancestors of `root`, with no data and the open ACL.
-    pub(crate) fn plan_parents(
-        &mut self,
-        connection: &mut ClientConnection,
-        root: &str,
-    ) -> Result<(), CliError> {
-        self.parents = missing_parents(connection, &connection.full_path(root))?;
-        Ok(())
+    /// Returns whether the ACL of a new or changed node uses the scheme `auth`, whose meaning
+    /// depends on the session that writes it.
+    pub(super) fn names_caller(&self) -> bool {
+        let entries = self.create.iter().chain(&self.protect);
+        entries
+            .filter_map(|entry| entry.acl.as_ref())
+            .any(|acl| acls::names_caller(&acl.list()))
     }
 
     pub(crate) fn show(&self, out: &mut CommandOutput) -> Result<(), CliError> {
@@ -140,11 +140,29 @@ pub(crate) fn encoded_bytes(request: &Request<'_>) -> usize {
     MultiOps::encode_ops(std::slice::from_ref(request)).len()
 }
 
+/// Splits requests of these sizes into transactions that fit a server's default limits.
+pub(crate) fn transactions(request_bytes: impl Iterator<Item = usize>) -> Vec<Range<usize>> {
+    let mut transactions: Vec<Range<usize>> = Vec::new();
+    let mut bytes = 0;
+    for (at, own) in request_bytes.enumerate() {
+        match transactions.last_mut() {
+            Some(open) if bytes + own <= TXN_BYTES_MAX && open.len() < MULTI_OPS_MAX - 1 => {
+                open.end += 1;
+                bytes += own;
+            }
+            _ => {
+                transactions.push(at..at + 1);
+                bytes = own;
+            }
+        }
+    }
+    transactions
+}
+
 pub(crate) fn set_acl(entry: &SubtreeEntry, path: String, version: i32) -> Request<'_> {
-    let acl: AclList<'_> = entry.acl.as_ref().map_or(OPEN_ACL, EncodedAcl::list);
     Request::SetAcl {
         path: path.into(),
-        acl,
+        acl: entry.acl_list(),
         version,
     }
 }
@@ -206,6 +224,13 @@ impl Display for ChangeCounts {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn transactions_fit_the_default_request_limit() {
+        let sizes = [400_000, 400_000, 400_000, FRAME_BYTES_MAX, 400_000];
+        assert_eq!(transactions(sizes.into_iter()), [0..2, 2..3, 3..4, 4..5]);
+        assert!(transactions(std::iter::empty()).is_empty());
+    }
 
     #[test]
     fn change_counts_are_formatted() {

@@ -14,8 +14,12 @@ pub(crate) struct RejectedChange {
 
 impl RejectedChange {
     pub(crate) fn of(request: &Request<'_>, code: Code, path: &str) -> RejectedChange {
+        RejectedChange::of_opcode(request.opcode(), code, path)
+    }
+
+    pub(super) fn of_opcode(opcode: i32, code: Code, path: &str) -> RejectedChange {
         RejectedChange {
-            opcode: Some(request.opcode()),
+            opcode: Some(opcode),
             code,
             path: path.into(),
         }
@@ -35,6 +39,15 @@ impl RejectedChange {
             self.code,
             Code::BAD_VERSION | Code::NO_NODE | Code::NODE_EXISTS | Code::NOT_EMPTY
         )
+    }
+
+    /// Returns true if a parent's ACL may have denied a new child or the advance of its counter.
+    pub(super) fn is_denied_by_parent(&self) -> bool {
+        let is_create = !matches!(
+            self.opcode,
+            Some(opcode::DELETE | opcode::SET_DATA | opcode::SET_ACL)
+        );
+        self.code == Code::NO_AUTH && is_create
     }
 
     pub(crate) fn error(&self) -> CliError {

@@ -17,7 +17,15 @@ use falconer_wire::request::Request;
 use std::collections::HashSet;
 
 /// A version that no node has.
-pub(super) const WRONG_VERSION: i32 = i32::MIN;
+const WRONG_VERSION: i32 = i32::MIN;
+
+/// Returns the operation that ends a trial.
+pub(crate) fn failing_check() -> Request<'static> {
+    Request::Check {
+        path: ROOT.into(),
+        version: WRONG_VERSION,
+    }
+}
 
 /// Operations that stand in for the writes to one node.
 struct Trial<'p> {
@@ -40,10 +48,12 @@ pub(super) fn check(
         .iter()
         .map(|advance| advance.scratch(connection))
         .collect::<Vec<_>>();
+    let parents = plan.planned_parents();
     let created: HashSet<&str> = plan
         .create
         .iter()
         .map(|entry| entry.path.as_str())
+        .filter(|path| parents.has_advance(path))
         .collect();
     let mut trials: Vec<Trial<'_>> = stand_ins.iter().map(StandIn::trial).collect();
     for entry in &plan.set {
@@ -122,8 +132,10 @@ fn stand_ins<'p>(plan: &'p ChangePlan, connection: &ClientConnection) -> Vec<Sta
         if let Some(existing) = parent(&full_path).filter(|parent| !created.contains(*parent)) {
             anchor = existing.to_owned();
         }
-        created.insert(full_path);
         let has_children = parents.has_children(&entry.path);
+        if has_children {
+            created.insert(full_path);
+        }
         let has_advance = parents.has_advance(&entry.path);
         let acl = entry.acl.as_ref().map(|acl| acl_text::text(&acl.list()));
         if seen.insert((
@@ -170,12 +182,7 @@ fn run(
         let requests = operations
             .iter()
             .map(|(trial, index)| trial.requests[*index].clone());
-        let requests: Vec<_> = requests
-            .chain([Request::Check {
-                path: ROOT.into(),
-                version: WRONG_VERSION,
-            }])
-            .collect();
+        let requests: Vec<_> = requests.chain([failing_check()]).collect();
         if let Some((failed, code)) = connection.transaction(&requests)?
             && let Some((trial, index)) = operations.get(failed)
         {
