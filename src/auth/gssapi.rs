@@ -6,7 +6,7 @@
 
 use crate::kerberos::{GssMechanism, NO_PROTECTION};
 use libloading::{Library, Symbol};
-use std::ffi::{CString, c_char, c_int, c_void};
+use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::ptr::{null, null_mut};
@@ -346,7 +346,12 @@ unsafe impl Sync for GssCredential {}
 
 impl GssCredential {
     /// Acquires the credential of `principal` from the keytab, or of all its principals if `None`.
-    pub fn open(keytab: &Path, principal: Option<&str>) -> Result<GssCredential, String> {
+    /// The library keeps its replay cache in the file `replay_cache`, or else in its default place.
+    pub fn open(
+        keytab: &Path,
+        principal: Option<&str>,
+        replay_cache: Option<&str>,
+    ) -> Result<GssCredential, String> {
         let functions = Arc::new(GssFunctions::load()?);
         let realm = GssName::import(&functions, "anybody", PRINCIPAL)
             .and_then(|name| name.canonical()?.text());
@@ -364,13 +369,19 @@ impl GssCredential {
             .transpose()?;
         let file = CString::new(keytab.as_os_str().as_bytes())
             .map_err(|_| "the keytab path contains a NUL byte")?;
-        let place = GssKeyValue {
-            key: c"keytab".as_ptr(),
-            value: file.as_ptr(),
+        let replay_cache = replay_cache
+            .map(|path| CString::new(format!("file2:{path}")))
+            .transpose()
+            .map_err(|_| "the replay cache's path contains a NUL byte")?;
+        let entry = |key: &CStr, value: &CString| GssKeyValue {
+            key: key.as_ptr(),
+            value: value.as_ptr(),
         };
+        let mut entries = vec![entry(c"keytab", &file)];
+        entries.extend(replay_cache.as_ref().map(|name| entry(c"rcache", name)));
         let store = GssCredentialStore {
-            count: 1,
-            elements: &raw const place,
+            count: entries.len() as u32,
+            elements: entries.as_ptr(),
         };
         let kerberos = GssOid::of(KERBEROS);
         let mechanisms = GssOidSet {

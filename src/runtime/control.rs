@@ -10,7 +10,7 @@ use crate::channel::atomic::Padded;
 use crate::channel::mesh::SleepFlag;
 use crate::event_loop::ReceiveBudget;
 use crate::os::listener::ConnectionRegistry;
-use crate::os::sys::Waker;
+use crate::os::sys::{self, Waker};
 use crate::peer::links::{PeerConnector, PeerLink};
 use crate::peer::queries::PeerQueryMessage;
 use crate::peer::send_thread::SendResult;
@@ -51,7 +51,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{OwnedFd, RawFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::oneshot;
 
 /// Control message for a core.
@@ -351,7 +351,8 @@ pub(crate) struct ServerShared {
     pub(crate) load_permit: LoadPermit,
     pub(crate) lease: Arc<ServerLease>,
     rates: Mutex<Arc<RateLimiter>>,
-    started: Instant,
+    /// On the clock of [`sys::time_since_boot`], so that a lease also ends during a suspension.
+    started: Duration,
     /// This server's line in the membership that it has loaded, if it has one.
     pub(crate) loaded_line: OnceLock<Member>,
     /// Set when the admin port is open.
@@ -396,7 +397,7 @@ impl ServerShared {
             load_permit: LoadPermit::default(),
             lease: Arc::default(),
             rates: Mutex::default(),
-            started: Instant::now(),
+            started: sys::time_since_boot(),
             loaded_line: OnceLock::new(),
             admin_address: OnceLock::new(),
             admin_thread: OnceLock::new(),
@@ -409,7 +410,7 @@ impl ServerShared {
 
     #[inline]
     pub(crate) fn uptime(&self) -> Uptime {
-        let us = self.started.elapsed().as_micros() as u64;
+        let us = (sys::time_since_boot() - self.started).as_micros() as u64;
         Uptime { ms: us / 1000, us }
     }
 

@@ -1,5 +1,5 @@
 //! One core's thread: a glommio executor, used only to start and pin it, or a plain thread where
-//! io_uring is unavailable or the resource plan has nothing to spare for the executor.
+//! io_uring is unavailable or glommio cannot start (`probe::can_start_executors`).
 //!
 //! The thread builds the state machines and then runs the event loop. The pipeline core first loads
 //! the tree; the other cores wait for their view of it. A panic on any core aborts the process.
@@ -80,11 +80,10 @@ impl CoreThread {
 /// Starts the thread, pinned to `cpu` if given.
 pub(crate) fn spawn(args: CoreThreadArgs, cpu: Option<usize>) -> Result<CoreThread, StartError> {
     let name = thread_name(args.links.core, args.links.server.shards);
-    match args.host {
-        IoBackend::Uring if args.links.server.plan.has_executors => {
-            spawn_hosted(args, cpu).map(CoreThread::Hosted)
-        }
-        _ => spawn_plain(args, name, cpu).map(CoreThread::Plain),
+    if args.links.server.plan.has_executors {
+        spawn_hosted(args, cpu).map(CoreThread::Hosted)
+    } else {
+        spawn_plain(args, name, cpu).map(CoreThread::Plain)
     }
 }
 
@@ -141,17 +140,9 @@ impl UnstartedExecutor {
 impl Drop for UnstartedExecutor {
     fn drop(&mut self) {
         if let Some(milestones) = self.0.take() {
-            let _ = milestones.send(LifecycleEvent::Failed(out_of_locked_memory()));
+            let _ = milestones.send(LifecycleEvent::Failed(StartError::LockedMemory));
         }
     }
-}
-
-/// The probe cannot foresee this error, because the kernel does not report how much locked memory
-/// the user's other processes hold.
-fn out_of_locked_memory() -> StartError {
-    let cause = "io_uring is out of locked memory, which all processes of a user share: raise the \
-                 limit with `ulimit -l` or LimitMEMLOCK=, or start with `--runtime epoll`";
-    StartError::Thread(cause.into())
 }
 
 fn run(args: CoreThreadArgs) {
@@ -201,7 +192,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         RECEIVE_BUFFER_BYTES,
     )
     .map_err(|error| match (args.host, error.kind()) {
-        (IoBackend::Uring, ErrorKind::OutOfMemory) => out_of_locked_memory(),
+        (IoBackend::Uring, ErrorKind::OutOfMemory) => StartError::LockedMemory,
         _ => error.into(),
     })?;
     server.cores[core].set_ring(ring.fd());

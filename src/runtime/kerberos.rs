@@ -10,10 +10,11 @@ use falconer_auth::gssapi::{GssAcceptor, GssCredential};
 use falconer_auth::kerberos::{KerberosExchange, KerberosStep};
 use falconer_config::SaslSection;
 use falconer_core::conn_id::ConnId;
+use rustix::fs::MemfdFlags;
 use std::collections::HashMap;
-use std::io;
+use std::os::fd::IntoRawFd;
 use std::sync::{Arc, mpsc};
-use std::thread;
+use std::{env, io, thread};
 
 /// Reason why Kerberos is configured but cannot be started.
 #[derive(Debug, thiserror::Error)]
@@ -41,8 +42,15 @@ pub(crate) fn start(
     let Some(service) = &sasl.kerberos else {
         return Ok(None);
     };
-    let keys = GssCredential::open(&service.keytab, service.principal.as_deref())
-        .map_err(KerberosError::Keys)?;
+    let replay_cache = (!has_default_replay_cache())
+        .then(create_replay_cache)
+        .transpose()?;
+    let keys = GssCredential::open(
+        &service.keytab,
+        service.principal.as_deref(),
+        replay_cache.as_deref(),
+    )
+    .map_err(KerberosError::Keys)?;
     let naming = sasl.naming().map_err(KerberosError::Keys)?;
     let keys = Arc::new(keys);
     let server = server.clone();
@@ -75,6 +83,25 @@ pub(crate) fn start(
             }
         })?;
     Ok(Some(sender))
+}
+
+/// Returns whether the operator has named a replay cache, or the library can create its own.
+fn has_default_replay_cache() -> bool {
+    let is_named = ["KRB5RCACHENAME", "KRB5RCACHETYPE"]
+        .map(env::var_os)
+        .iter()
+        .any(Option::is_some);
+    let dir = ["KRB5RCACHEDIR", "TMPDIR"]
+        .into_iter()
+        .find_map(env::var_os);
+    is_named || tempfile::tempfile_in(dir.unwrap_or("/var/tmp".into())).is_ok()
+}
+
+/// Creates a file in memory that lasts as long as the process, and returns its path.
+fn create_replay_cache() -> Result<String, KerberosError> {
+    let file = rustix::fs::memfd_create("replay-cache", MemfdFlags::CLOEXEC)
+        .map_err(|error| KerberosError::Keys(format!("cannot create a replay cache: {error}")))?;
+    Ok(format!("/proc/self/fd/{}", file.into_raw_fd()))
 }
 
 /// One core's exchanges that are waiting for the client's next token.

@@ -32,6 +32,7 @@ mod peer;
 mod preload;
 mod probe;
 mod progress;
+mod records;
 mod repair;
 pub mod resources;
 pub mod ring;

@@ -97,6 +97,11 @@ pub enum StartError {
     Shards(usize),
     #[error("cannot open the audit log {file}: {error}")]
     Audit { file: String, error: io::Error },
+    #[error(
+        "io_uring is out of locked memory, which all processes of a user share: raise the limit \
+         with `ulimit -l` or LimitMEMLOCK=, or start with `--runtime epoll`"
+    )]
+    LockedMemory,
     #[error("cannot start a thread: {0}")]
     Thread(String),
     #[error("cannot allocate a system resource: {0}")]
@@ -222,7 +227,7 @@ fn unix_s() -> u64 {
         .map_or(0, |elapsed| elapsed.as_secs())
 }
 
-fn restarts_in_a_row() -> u32 {
+pub(crate) fn restarts_in_a_row() -> u32 {
     let recent = |text: String| {
         let (count, at_s) = text.split_once(' ')?;
         count.parse().ok().filter(|_| {

@@ -4,9 +4,11 @@
 //! With reconfiguration enabled, the file that `dynamicConfigFile` names is rewritten after every
 //! change. A configuration without one is left alone: while the ensemble has voters that it does
 //! not list, `<configuration file>.members` holds the membership, and a server with an empty data
-//! directory starts from that.
+//! directory starts from that. If the server cannot write to either place, it keeps such a file in
+//! the directory of `records`.
 
 use falconer_config::{EnsembleConfig, MembershipPath, Settings};
+use crate::{records};
 use falconer_wire::members::Members;
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -29,6 +31,8 @@ pub struct MembershipFileError {
 /// The membership file of one server, and the ensemble as its configuration has it.
 pub(crate) struct MembershipFile {
     location: MembershipPath,
+    /// Takes precedence over `location` if it exists.
+    second_place: Option<PathBuf>,
     configured: EnsembleConfig,
 }
 
@@ -36,8 +40,14 @@ impl MembershipFile {
     /// Returns `None` if the membership cannot change.
     pub(crate) fn of(config: &Settings) -> Option<MembershipFile> {
         let configured = config.ensemble.clone()?;
+        let location = configured.membership_path()?.clone();
+        let subject = match &location {
+            MembershipPath::Dynamic(path) => path.clone(),
+            MembershipPath::Sidecar(path) => path.with_extension(""),
+        };
         Some(MembershipFile {
-            location: configured.membership_path()?.clone(),
+            location,
+            second_place: records::second_place(&subject, "members"),
             configured,
         })
     }
@@ -45,8 +55,10 @@ impl MembershipFile {
     /// Returns the ensemble that an empty server starts from, if its configuration is known to be
     /// stale.
     pub(crate) fn load(&self) -> Result<Option<EnsembleConfig>, MembershipFileError> {
-        let MembershipPath::Sidecar(path) = &self.location else {
-            return Ok(None);
+        let path = match (&self.second_place, &self.location) {
+            (Some(path), _) if path.exists() => path,
+            (_, MembershipPath::Sidecar(path)) => path,
+            (_, MembershipPath::Dynamic(_)) => return Ok(None),
         };
         let error = |cause: String| MembershipFileError {
             path: path.clone(),
@@ -94,14 +106,34 @@ impl MembershipFile {
     }
 
     fn save(&self, members: &Members) -> io::Result<()> {
-        let (path, header) = match &self.location {
-            MembershipPath::Dynamic(path) => (fs::canonicalize(path)?, ""),
-            MembershipPath::Sidecar(path) if self.has_unlisted_voters(members) => {
-                (std::path::absolute(path)?, HEADER)
-            }
-            MembershipPath::Sidecar(path) if path.exists() => return fs::remove_file(path),
-            MembershipPath::Sidecar(_) => return Ok(()),
+        let usual = match &self.location {
+            MembershipPath::Dynamic(path) => fs::canonicalize(path)?,
+            MembershipPath::Sidecar(path) => std::path::absolute(path)?,
         };
+        let is_sidecar = matches!(self.location, MembershipPath::Sidecar(_));
+        let is_needed = self.has_unlisted_voters(members);
+
+        match &self.second_place {
+            Some(second) if !records::is_writable(&usual) => {
+                // A file in the usual place cannot be removed, so the second one must override it.
+                if is_needed || (is_sidecar && usual.exists()) {
+                    self.write(second, HEADER, members)
+                } else {
+                    remove_if_exists(second)
+                }
+            }
+            second => {
+                match (is_sidecar, is_needed) {
+                    (false, _) => self.write(&usual, "", members)?,
+                    (true, true) => self.write(&usual, HEADER, members)?,
+                    (true, false) => remove_if_exists(&usual)?,
+                }
+                second.as_deref().map_or(Ok(()), remove_if_exists)
+            }
+        }
+    }
+
+    fn write(&self, path: &Path, header: &str, members: &Members) -> io::Result<()> {
         let local = self
             .configured
             .with_members(members)
@@ -111,7 +143,7 @@ impl MembershipFile {
         // ZooKeeper rejects a dynamic file that has a version.
         let lines = local.lines().filter(|line| !line.starts_with("version="));
         replace(
-            &path,
+            path,
             &lines.fold(header.to_owned(), |text, line| text + line + "\n"),
         )
     }
@@ -128,6 +160,13 @@ impl MembershipFile {
             .iter()
             .any(|server| !server.observer && !is_listed(server.id))
     }
+}
+
+fn remove_if_exists(path: &Path) -> io::Result<()> {
+    if path.exists() {
+        fs::remove_file(path)?;
+    }
+    Ok(())
 }
 
 /// Replaces the contents of the file at the absolute `path` atomically and durably, keeping its

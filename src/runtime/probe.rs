@@ -13,6 +13,8 @@ use std::sync::Arc;
 
 /// Maximum locked memory of one core's ring.
 pub(crate) const RING_LOCKED_BYTES: u64 = 128 << 10;
+/// Locked memory of a glommio executor's three idle rings.
+pub(crate) const EXECUTOR_LOCKED_BYTES: u64 = 512 << 10;
 
 /// Reason why io_uring is unavailable, with the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -44,6 +46,11 @@ pub enum ProbeError {
         need_kib: u64,
         cores: usize,
     },
+    #[error(
+        "other processes of this user hold the locked memory that io_uring needs: raise the limit \
+         with `ulimit -l` or, for a systemd service, LimitMEMLOCK="
+    )]
+    LockedMemoryInUse,
     #[error("cannot set up io_uring: {0}")]
     Other(io::Error),
 }
@@ -57,7 +64,15 @@ pub(crate) fn choose(wanted: IoRuntime, cores: usize) -> Result<IoBackend, Probe
     if wanted == IoRuntime::Epoll {
         return Ok(IoBackend::Epoll);
     }
-    match probe(cores) {
+    // Not every kernel counts rings as locked memory, so this does not overrule an operator.
+    let has_memory =
+        || wanted == IoRuntime::Uring || Uring::can_lock(cores as u64 * RING_LOCKED_BYTES);
+    let probed = probe(cores).and_then(|()| {
+        has_memory()
+            .then_some(())
+            .ok_or(ProbeError::LockedMemoryInUse)
+    });
+    match probed {
         Ok(()) => Ok(IoBackend::Uring),
         Err(error) if wanted == IoRuntime::Uring => Err(error),
         Err(error) => {
@@ -67,6 +82,30 @@ pub(crate) fn choose(wanted: IoRuntime, cores: usize) -> Result<IoBackend, Probe
             Ok(IoBackend::Epoll)
         }
     }
+}
+
+/// Returns whether glommio can start a thread on each of these CPUs, and otherwise logs why not.
+/// glommio panics on some failures, so they must be found beforehand.
+pub(crate) fn can_start_executors(cpus: &[Option<usize>]) -> bool {
+    // The factor leaves room for another server that is starting at the same time.
+    let locked_bytes = 2 * cpus.len() as u64 * (EXECUTOR_LOCKED_BYTES + RING_LOCKED_BYTES);
+    let online = glommio::CpuSet::online();
+    let is_known = |cpu: &usize| {
+        online
+            .iter()
+            .flat_map(|set| set.iter())
+            .any(|known| known.cpu == *cpu)
+    };
+
+    let cause = if !Uring::can_lock(locked_bytes) {
+        "other processes of this user hold most of its locked memory"
+    } else if !cpus.iter().flatten().all(is_known) {
+        "the CPU topology in /sys/devices/system is incomplete"
+    } else {
+        return true;
+    };
+    tracing::info!("running io_uring on plain threads, without glommio: {cause}");
+    false
 }
 
 /// Tests every io_uring feature and resource that `cores` threads need.

@@ -11,7 +11,7 @@
 //! ```
 
 use crate::os::{memory, sys};
-use crate::probe::RING_LOCKED_BYTES;
+use crate::probe::{EXECUTOR_LOCKED_BYTES, RING_LOCKED_BYTES};
 use falconer_config::placement::ThreadPlacement;
 use falconer_config::{LimitsSection, Settings};
 use falconer_core::feed::{ChangeFileLimits, FeedConfig};
@@ -54,8 +54,6 @@ const HTTP_CONNECTIONS: (u64, u64) = (4, 128);
 /// A server does not start with descriptors for fewer clients.
 const CONNECTIONS_MIN: u64 = 8;
 
-/// Locked memory of a glommio executor's three idle rings.
-const EXECUTOR_LOCKED_BYTES: u64 = 512 << 10;
 /// Executors may take this fraction of the descriptors and of the locked memory, which all
 /// processes of the user share.
 const EXECUTOR_DIVISOR: u64 = 4;

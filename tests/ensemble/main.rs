@@ -204,6 +204,8 @@ fn trials_with_mounts() -> Vec<Trial> {
 }
 
 fn main() -> ExitCode {
+    volumes::enter_private_namespace();
+
     let mut arguments = Arguments::from_args();
     arguments.test_threads.get_or_insert(THREADS);
 

@@ -27,6 +27,19 @@ pub(crate) struct Volume {
     _dir: tempfile::TempDir,
 }
 
+/// Hides this process's mounts from other programs. One that created a mount namespace, as a
+/// container or a service does, would otherwise keep a volume alive across its loss of power. Call
+/// before any thread starts.
+pub(crate) fn enter_private_namespace() {
+    // SAFETY: a plain system call without pointers. It fails without root, as mounting then does.
+    if unsafe { libc::unshare(libc::CLONE_NEWNS) } == 0 {
+        // In a chroot, the root is no mount point and this fails.
+        if let Err(error) = run("mount", &["--make-rprivate", "/"]) {
+            eprintln!("other programs may see the test volumes: {error}");
+        }
+    }
+}
+
 fn run(program: &str, words: &[&str]) -> Result<(), String> {
     let output = Command::new(program)
         .args(words)

@@ -14,6 +14,7 @@ from conftest import QUICK
 from kazoo.client import KazooClient
 from kazoo.exceptions import NoAuthError
 from kazoo.security import ACL, Id
+from namespaces import unshare
 from test_auth import FAILED, REQUIRED, authentication_fails, by_sasl, sasl, started, stopped
 from test_secured_clients import c_client, needs_c
 
@@ -122,6 +123,14 @@ def test_a_token_is_good_once(server, realm, monkeypatch):
     assert (refused.zxid, refused.err, nothing) == (0, FAILED, None)
     assert second.is_closed()
     first.close()
+
+
+@pytest.mark.needs("namespaces")
+def test_logins_need_no_writable_directory(make_server, realm, log_in, monkeypatch):
+    read_only = [*unshare("--mount"), "sh", "-ec", 'mount -t tmpfs -o ro tmpfs /var/tmp; exec env -u KRB5RCACHEDIR -u TMPDIR "$@"', "sh"]
+    server = with_kerberos(make_server(prefix=read_only), realm).start()
+    assert own_entry(log_in(server)) == [ALICE]
+    test_a_token_is_good_once(server, realm, monkeypatch)
 
 
 def test_what_is_no_token_is_refused(server, realm, monkeypatch):

@@ -35,6 +35,22 @@ private_file() {
     printf -v "$1" /proc/self/fd/%s "$descriptor"
 }
 
+# read_env_scripts NAME...: sets these variables as zookeeper-env.sh and java.env leave them. The scripts run in a subshell: the server
+# reads them itself, and would otherwise get their JVM options twice.
+read_env_scripts() {
+    eval "$(
+        set +eu
+        names=("$@") ZOOCFGDIR=${ZOOCFGDIR:-/conf}
+        for script in zookeeper-env.sh java.env; do
+            # shellcheck source=/dev/null
+            [[ ! -f $ZOOCFGDIR/$script ]] || . "$ZOOCFGDIR/$script" </dev/null &>/dev/null
+        done
+        for name in "${names[@]}"; do
+            [[ ! -v $name ]] || printf '%s=%q\n' "$name" "${!name}"
+        done
+    )"
+}
+
 # Passes FALCONER_PEER_SECRET or FALCONER_PEER_SECRET_FILE to child processes as the property `zookeeper.peerSecretFile`.
 export_peer_secret() {
     local secret=${FALCONER_PEER_SECRET:-} path=${FALCONER_PEER_SECRET_FILE:-} LC_ALL=C

@@ -49,10 +49,11 @@ const QUANTILES: [(f64, &str); 4] = [
     (0.99, "p99_"),
     (0.999, "p999_"),
 ];
-/// Upper bounds of the histogram buckets in microseconds. They are exported in seconds.
-const BOUNDS_US: [u64; 14] = [
-    50, 100, 250, 500, 1000, 2500, 5000, 10_000, 25_000, 50_000, 100_000, 500_000, 2_000_000,
-    10_000_000,
+/// Upper bounds of the histogram buckets in microseconds. They are exported in seconds. An alert's
+/// threshold must be one of them, because Prometheus interpolates within a bucket.
+const BOUNDS_US: [u64; 15] = [
+    50, 100, 250, 500, 1000, 2500, 5000, 10_000, 25_000, 50_000, 100_000, 500_000, 1_000_000,
+    2_000_000, 10_000_000,
 ];
 
 // ---- name-value format

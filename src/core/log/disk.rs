@@ -78,6 +78,10 @@ pub trait Disk {
     fn allocate(&self, file: &Self::File, bytes: u64) -> Result<(), Errno>;
     /// Fills `buf` or fails. Reading past the end fails with EIO.
     fn read_at(&self, file: &Self::File, offset: u64, buf: &mut [u8]) -> Result<(), Errno>;
+    /// Like [`Disk::read_at`], to verify a bulk write. It may wait so that the log comes first.
+    fn read_back_at(&self, file: &Self::File, offset: u64, buf: &mut [u8]) -> Result<(), Errno> {
+        self.read_at(file, offset, buf)
+    }
     /// Writes all of `buf` or fails. The data is not durable until [`Disk::sync`].
     fn write_at(&self, file: &Self::File, offset: u64, buf: &[u8]) -> Result<(), Errno>;
     /// Like [`Disk::write_at`], for consecutive parts.
@@ -133,6 +137,9 @@ where
     }
     fn read_at(&self, file: &Self::File, offset: u64, buf: &mut [u8]) -> Result<(), Errno> {
         (**self).read_at(file, offset, buf)
+    }
+    fn read_back_at(&self, file: &Self::File, offset: u64, buf: &mut [u8]) -> Result<(), Errno> {
+        (**self).read_back_at(file, offset, buf)
     }
     fn write_at(&self, file: &Self::File, offset: u64, buf: &[u8]) -> Result<(), Errno> {
         (**self).write_at(file, offset, buf)

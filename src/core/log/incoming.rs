@@ -5,7 +5,7 @@
 //! happens, the next startup removes it.
 
 use super::disk::{Disk, Errno};
-use super::snapshot::{SnapshotFileError, SnapshotPointer, SnapshotReader};
+use super::snapshot::{self, SnapshotFileError, SnapshotPointer, SnapshotReader};
 
 /// Amount of unsynced data that triggers an fsync.
 const SYNC_BYTES: u64 = 16 << 20;
@@ -18,6 +18,7 @@ const WRITEBACK_BYTES: u64 = 1 << 20;
 pub struct IncomingSnapshot<D: Disk> {
     disk: D,
     file: D::File,
+    cluster: u128,
     reader: SnapshotReader,
     pointer: SnapshotPointer,
     received: u64,
@@ -36,6 +37,7 @@ impl<D: Disk> IncomingSnapshot<D> {
         Ok(IncomingSnapshot {
             disk,
             file,
+            cluster,
             reader: SnapshotReader::new(cluster, pointer.bytes),
             pointer,
             received: 0,
@@ -108,7 +110,15 @@ impl<D: Disk> IncomingSnapshot<D> {
         if self.received < self.pointer.bytes {
             return Err(SnapshotFileError::Trailer);
         }
-        if self.reader.finish(&self.disk, &self.file)? == self.pointer {
+        let cached = self.reader.finish(&self.disk, &self.file)?;
+
+        // Those reads came from the page cache, and installing the file discards the log.
+        self.disk.forget_cache(&self.file)?;
+        let name = self.pointer.file_name();
+        let stored = snapshot::read(&self.disk, &name, self.cluster, |_| (), |_| ())?;
+        self.disk.forget_cache(&self.file)?;
+
+        if cached == self.pointer && stored == self.pointer {
             Ok(())
         } else {
             Err(SnapshotFileError::Other)

@@ -61,6 +61,19 @@ impl Waker {
     }
 }
 
+/// Returns the time since boot. Unlike `Instant`, it goes on while the machine is suspended.
+#[inline]
+pub(crate) fn time_since_boot() -> Duration {
+    let mut time = libc::timespec {
+        tv_sec: 0,
+        tv_nsec: 0,
+    };
+    // SAFETY: the kernel writes one timespec.
+    let result = unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) };
+    assert_eq!(result, 0, "Linux has had CLOCK_BOOTTIME since 2.6.39");
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
 /// Runs `handler` when the process exits, unless it aborts or is killed.
 pub(crate) fn at_exit(handler: extern "C" fn()) {
     // SAFETY: the handler is a function, which lives as long as the process.
@@ -324,6 +337,13 @@ pub(crate) fn reserve_descriptors(count: u64) {
 /// Returns true if this process is exempt from the locked memory limit (CAP_IPC_LOCK).
 pub(crate) fn may_lock_memory() -> bool {
     const CAP_IPC_LOCK: u64 = 1 << 14;
+
+    // The capability counts only in the initial user namespace, which maps every id to itself.
+    let is_identity = |map: String| map.split_whitespace().eq(["0", "0", "4294967295"]);
+    if !std::fs::read_to_string("/proc/self/uid_map").map_or(true, is_identity) {
+        return false;
+    }
+
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let effective = status
         .lines()

@@ -5,6 +5,7 @@
 //! start or dies, the process exits.
 
 mod data_dir;
+mod signals;
 mod takeover;
 
 use crate::admin_server;
@@ -22,7 +23,7 @@ use crate::event_loop::shard::ShardChannels;
 use crate::feed_archive;
 use crate::fence::Fence;
 use crate::kerberos;
-use crate::lifecycle::{LifecycleEvent, StartError};
+use crate::lifecycle::{self, LifecycleEvent, StartError};
 use crate::listeners::ClientListeners;
 use crate::logging;
 use crate::membership_file::MembershipFile;
@@ -49,12 +50,10 @@ use falconer_core::shard::rates::RateLimiter;
 use falconer_wire::limits::{COMMIT_RING_SLOTS, DOWN_RING_SLOTS, SHARDS_MAX, SUBMIT_RING_BYTES};
 use falconer_wire::members::{Member, Members};
 use falconer_wire::zxid::Zxid;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
+use signals::SignalHandler;
 use std::io;
 use std::net::ToSocketAddrs;
 use std::sync::{Arc, mpsc};
-use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 /// Interval between attempts to resolve this server's own peer address.
@@ -99,6 +98,7 @@ pub fn serve(mut config: Settings, options: ServeOptions<'_>) -> Result<(), Star
     let placements = ThreadPlacement::plan(&config.machine(), &config);
     placements.check(false).map_err(StartError::Thread)?;
     place_main_thread(&placements);
+    let events = MainThreadEvents::start()?;
     memory::release_regularly(resources::configured_memory_bytes(&config))?;
     memory::start_prefaulting()?;
     if placements.shards > SHARDS_MAX {
@@ -119,7 +119,10 @@ pub fn serve(mut config: Settings, options: ServeOptions<'_>) -> Result<(), Star
     takeover::leave_unsealed(&disk, &config, is_new)?;
     let listeners = ClientListeners::bind(&config)?;
     let learners = zk_learners::ZkLearnerListeners::bind(&config.learners)?;
-    let plan = ResourcePlan::divide(SystemLimits::detect(&config), &config, &placements)?;
+    let mut plan = ResourcePlan::divide(SystemLimits::detect(&config), &config, &placements)?;
+    plan.has_executors = plan.has_executors
+        && host == IoBackend::Uring
+        && probe::can_start_executors(placements.cores());
     let mut server = ServerShared::new(
         placements.shards,
         placements.dedicated(),
@@ -185,6 +188,7 @@ pub fn serve(mut config: Settings, options: ServeOptions<'_>) -> Result<(), Star
         preload,
         membership_file,
     };
+    let may_fall_back = config.threads.runtime == config::IoRuntime::Auto;
     let mut running = RunningServer::start(
         server,
         config,
@@ -197,8 +201,15 @@ pub fn serve(mut config: Settings, options: ServeOptions<'_>) -> Result<(), Star
             http,
             certificates,
         },
+        events,
     )?;
-    running.run(reload, on_serving)?;
+    match running.run(reload, on_serving) {
+        // Another process has taken the memory since the probe, which will now choose epoll.
+        Err(StartError::LockedMemory) if may_fall_back && lifecycle::restarts_in_a_row() == 0 => {
+            lifecycle::restart("io_uring is out of locked memory")
+        }
+        ended => ended?,
+    }
     running.stop();
     Ok(())
 }
@@ -280,6 +291,24 @@ struct ServerPorts {
     certificates: Certificates,
 }
 
+/// The channel on which the main thread waits, and the signals that feed it.
+struct MainThreadEvents {
+    sender: mpsc::Sender<LifecycleEvent>,
+    milestones: mpsc::Receiver<LifecycleEvent>,
+    signals: Arc<SignalHandler>,
+}
+
+impl MainThreadEvents {
+    fn start() -> io::Result<MainThreadEvents> {
+        let (sender, milestones) = mpsc::channel();
+        Ok(MainThreadEvents {
+            signals: SignalHandler::start(sender.clone())?,
+            sender,
+            milestones,
+        })
+    }
+}
+
 /// The main thread's handle to a running server.
 struct RunningServer {
     server: Arc<ServerShared>,
@@ -299,6 +328,7 @@ struct RunningServer {
     listeners: ClientListeners,
     backlog: u32,
     cores: Vec<CoreThread>,
+    signals: Arc<SignalHandler>,
     milestones: mpsc::Receiver<LifecycleEvent>,
 }
 
@@ -310,6 +340,7 @@ impl RunningServer {
         placements: &ThreadPlacement,
         data: RecoveredData,
         ports: ServerPorts,
+        events: MainThreadEvents,
     ) -> Result<RunningServer, StartError> {
         let RecoveredData {
             disk,
@@ -329,7 +360,11 @@ impl RunningServer {
                 },
         } = ports;
         let archive = feed_archive::start(server.clone(), disk.clone())?;
-        let (sender, milestones) = mpsc::channel();
+        let MainThreadEvents {
+            sender,
+            milestones,
+            signals,
+        } = events;
         let count = server.cores.len();
         let background = BackgroundThreads::start(&disk, &server, placements.apply())?;
         let has_history = recovered.tail.zxid > Zxid::ZERO;
@@ -373,7 +408,9 @@ impl RunningServer {
         let recovered = Arc::new(recovered);
         http.open(&disk, queries.clone());
         let kerberos = kerberos::start(&server, &config.sasl)?;
-        handle_signals(sender.clone(), watcher)?;
+        if let Some(thread) = watcher {
+            signals.wake_on_reload(thread);
+        }
         if let Some(files) = server.keeper.files.clone() {
             let milestones = sender.clone();
             files.watch(move || milestones.send(LifecycleEvent::Reload).is_ok())?;
@@ -465,6 +502,7 @@ impl RunningServer {
             listeners,
             backlog,
             cores,
+            signals,
             milestones,
         })
     }
@@ -545,6 +583,7 @@ impl RunningServer {
     /// until peers can connect.
     fn begin(&mut self) -> Result<(), StartError> {
         let recovered = self.unwritten.take().expect("the cores load only once");
+        self.signals.on_loaded();
         memory::stop_using_huge_pages();
         crate::affinity::start()?;
         if self.server.pipeline < self.server.shards {
@@ -713,35 +752,4 @@ fn links_config(
         takes_new: config.features.reconfig,
         silence_ms: config.replication.election_timeout_ms * SILENT_TIMEOUTS,
     })
-}
-
-/// Starts the thread that turns signals into milestones. A second SIGTERM or SIGINT exits
-/// immediately. SIGHUP also wakes the `certificates` thread to check for changed files.
-fn handle_signals(
-    milestones: mpsc::Sender<LifecycleEvent>,
-    certificates: Option<Thread>,
-) -> io::Result<()> {
-    let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
-    std::thread::Builder::new()
-        .name("signals".into())
-        .spawn(move || {
-            let mut stopping = false;
-            for signal in signals.forever() {
-                if signal != SIGHUP && std::mem::replace(&mut stopping, true) {
-                    std::process::exit(1);
-                }
-                if signal == SIGHUP {
-                    for thread in certificates.iter() {
-                        thread.unpark();
-                    }
-                }
-                // The main thread lives as long as the process.
-                let _ = milestones.send(if signal == SIGHUP {
-                    LifecycleEvent::Reload
-                } else {
-                    LifecycleEvent::Stopping
-                });
-            }
-        })?;
-    Ok(())
 }

@@ -30,7 +30,7 @@ pub const CHUNK_BYTES_MAX: usize = 256 << 20;
 /// Bytes written per fsync. Kept small because a log write may have to wait for them.
 const WRITE_BYTES: usize = 2 << 20;
 /// Read size for verifying written data.
-const READ_BACK_BYTES: usize = 64 << 10;
+const READ_BACK_BYTES: usize = 256 << 10;
 
 /// Identifies a complete snapshot, with the length and digest to verify its file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -238,9 +238,9 @@ impl<D: Disk> SnapshotFile<D> {
             .chunk_in_steps(parts, &mut self.pending, flush_if_full)
     }
 
-    /// Writes, syncs and reads back the pending bytes, then drops them from the page cache. A
-    /// snapshot is as large as the tree and rarely read, and reusing a few pages is cheaper than
-    /// allocating pages for all of it.
+    /// Writes and syncs the pending bytes, and reads them back from the device. They do not stay in
+    /// the page cache: a snapshot is as large as the tree and rarely read, and reusing a few pages
+    /// is cheaper than allocating pages for all of it.
     fn flush(
         disk: &D,
         file: &D::File,
@@ -249,9 +249,10 @@ impl<D: Disk> SnapshotFile<D> {
     ) -> Result<(), Errno> {
         disk.write_at(file, *written, pending)?;
         disk.sync(file)?;
-        let mut read = vec![0; READ_BACK_BYTES];
+        disk.forget_cache(file)?;
+        let mut read = vec![0; READ_BACK_BYTES.min(pending.len())];
         for chunk in pending.chunks(READ_BACK_BYTES) {
-            disk.read_at(file, *written, &mut read[..chunk.len()])?;
+            disk.read_back_at(file, *written, &mut read[..chunk.len()])?;
             if read[..chunk.len()] != *chunk {
                 return Err(Errno::EIO);
             }

@@ -8,10 +8,12 @@
 //! ```
 //! Unlike a data file, it follows the configured path, because that is where the next start looks.
 //! If the path leads nowhere, the file is in the nearest directory above it, and is named after the
-//! rest of the path: `/srv/a-data.acknowledged` for `/srv/a/data`.
+//! rest of the path: `/srv/a-data.acknowledged` for `/srv/a/data`. If that place is not
+//! writable, the file is in the directory of `records`.
 
 use super::FileDisk;
 use super::displacement::holds_only_own_data;
+use crate::records;
 use falconer_core::log::superblock::Superblock;
 use falconer_core::log::verdict::AcknowledgedRecord;
 use falconer_wire::zxid::Zxid;
@@ -93,6 +95,7 @@ impl FileDisk {
                 .is_ok_and(|metadata| metadata.is_file() && owners.contains(&metadata.uid()))
         };
         places(configured)
+            .chain(records::second_place(configured, NAME))
             .filter(is_trusted)
             .filter_map(read)
             .collect()
@@ -147,8 +150,12 @@ impl FileDisk {
             return None;
         }
 
+        let usual = places(configured).find(|file| file.parent().is_some_and(Path::is_dir))?;
+        let second = records::second_place(configured, NAME);
         Some(AcknowledgedRecord {
-            file: places(configured).find(|file| file.parent().is_some_and(Path::is_dir))?,
+            file: second
+                .filter(|_| !records::is_writable(&usual))
+                .unwrap_or(usual),
             disk_id: own.disk_id,
             zxid: Zxid(self.acknowledged.durable.load(Ordering::Relaxed)),
             data_dir: in_use.location().filter(|_| is_displaced),

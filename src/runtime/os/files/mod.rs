@@ -270,6 +270,10 @@ impl Disk for FileDisk {
         file.0.read_exact_at(buf, offset).map_err(errno)
     }
 
+    fn read_back_at(&self, file: &DataFile, offset: u64, buf: &mut [u8]) -> Result<(), Errno> {
+        self.read_paced(&file.0, offset, buf).map_err(errno)
+    }
+
     fn write_at(&self, file: &DataFile, offset: u64, buf: &[u8]) -> Result<(), Errno> {
         self.write_paced(file, offset, buf)
             .map_err(|error| self.on_write_error(file.1, errno(error)))

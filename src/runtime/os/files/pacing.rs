@@ -1,4 +1,4 @@
-//! Paces snapshots and the zero-filling of segments, so that the log comes first.
+//! Paces snapshots, their verification and the zero-filling of segments, so that the log comes first.
 //!
 //! A cloud volume or a cgroup limits the bandwidth. A bulk write at full speed uses up that budget,
 //! and the next log write waits for a new one. The limit is unknown, so once a log write has been
@@ -7,6 +7,8 @@
 use super::shortage::FileRole;
 use super::{DataFile, FileDisk};
 use falconer_core::log::DeferrableWrites;
+use rustix::fs::Advice;
+use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -36,6 +38,8 @@ pub(super) struct WritePacer {
     bulk_idle_at_ms: AtomicU64,
     paced_until_ms: AtomicU64,
     snapshot: BulkWriter,
+    /// Has its own allowance, or reading would halve the speed of a snapshot.
+    read_back: BulkWriter,
     segment: BulkWriter,
 }
 
@@ -61,6 +65,7 @@ impl WritePacer {
             bulk_idle_at_ms: AtomicU64::new(0),
             paced_until_ms: AtomicU64::new(0),
             snapshot: writer(SNAPSHOT_PERCENT_OF_LOG),
+            read_back: writer(SNAPSHOT_PERCENT_OF_LOG),
             segment: writer(SEGMENT_PERCENT_OF_LOG),
         }
     }
@@ -80,6 +85,16 @@ impl WritePacer {
         let was_beside_bulk = started_ms < self.bulk_idle_at_ms.load(Relaxed);
         if was_beside_bulk && now_ms - started_ms >= SLOW_MS {
             self.paced_until_ms.store(now_ms + PACED_FOR_MS, Relaxed);
+        }
+    }
+
+    /// Waits until the writer may transfer some of `bytes`, and returns how many.
+    fn wait_for_turn(&self, writer: &BulkWriter, bytes: usize) -> u64 {
+        loop {
+            match self.admit(writer, bytes as u64, self.now_ms()) {
+                0 => std::thread::sleep(POLL_INTERVAL),
+                admitted => return admitted,
+            }
         }
     }
 
@@ -118,12 +133,35 @@ impl FileDisk {
     /// Until this is called, nothing is paced.
     pub(crate) fn set_deferrable(&self, writes: DeferrableWrites) {
         self.pacer.snapshot.may_wait.store(writes.snapshot, Relaxed);
+        self.pacer
+            .read_back
+            .may_wait
+            .store(writes.snapshot, Relaxed);
         self.pacer.segment.may_wait.store(writes.segment, Relaxed);
     }
 
     pub(crate) fn on_log_written(&self, bytes: usize, started: Instant) {
         let pacer = &self.pacer;
         pacer.on_log_written(bytes as u64, pacer.ms_at(started), pacer.now_ms());
+    }
+
+    pub(super) fn read_paced(
+        &self,
+        file: &File,
+        mut offset: u64,
+        mut rest: &mut [u8],
+    ) -> std::io::Result<()> {
+        // Read-ahead would fetch megabytes at once, which a log write then waits for.
+        rustix::fs::fadvise(file, 0, None, Advice::Random)?;
+
+        while !rest.is_empty() {
+            let bytes = self.pacer.wait_for_turn(&self.pacer.read_back, rest.len());
+            let (piece, later) = rest.split_at_mut(bytes as usize);
+            file.read_exact_at(piece, offset)?;
+            offset += bytes;
+            rest = later;
+        }
+        Ok(())
     }
 
     pub(super) fn write_paced(
@@ -140,12 +178,7 @@ impl FileDisk {
         };
 
         while !rest.is_empty() {
-            let bytes = pacer.admit(writer, rest.len() as u64, pacer.now_ms());
-            if bytes == 0 {
-                std::thread::sleep(POLL_INTERVAL);
-                continue;
-            }
-
+            let bytes = pacer.wait_for_turn(writer, rest.len());
             file.write_all_at(&rest[..bytes as usize], offset)?;
             offset += bytes;
             rest = &rest[bytes as usize..];

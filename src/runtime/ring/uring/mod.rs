@@ -116,6 +116,23 @@ impl Uring {
         builder
     }
 
+    /// Returns whether this process can lock `bytes` more. All processes of a user share the limit,
+    /// and the kernel does not report how much of it they hold.
+    pub(crate) fn can_lock(bytes: u64) -> bool {
+        // The kernel counts a buffer each time that it is registered, so a small one is enough.
+        const BUFFER_BYTES: usize = 64 << 10;
+        let buffer = vec![0; BUFFER_BYTES];
+        let buffers = vec![vectored::vector(&buffer); bytes as usize / BUFFER_BYTES];
+
+        let locked = IoUring::new(1).and_then(|uring| {
+            // SAFETY: the buffer outlives its registration, and no operation uses it.
+            unsafe { uring.submitter().register_buffers(&buffers) }?;
+            // Closing the ring would release the memory only later.
+            uring.submitter().unregister_buffers()
+        });
+        !locked.is_err_and(|error| error.kind() == io::ErrorKind::OutOfMemory)
+    }
+
     /// Returns the descriptor through which other rings wake this one.
     pub fn fd(&self) -> RawFd {
         self.uring.as_raw_fd()
