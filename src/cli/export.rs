@@ -96,14 +96,10 @@ impl ExportSource {
             }
             error => error.to_string(),
         })?;
-        if let Some(explanation) = disk.explain_displaced_writes(&found) {
-            return Err(explanation);
-        }
-        if let Some(acknowledged) = found.lost_writes(&disk) {
+        if let Some(flaw) = disk.flaw_of(&found) {
             return Err(format!(
-                "the log in {log} is an old copy: it ends at zxid {}, but the server has \
-                 acknowledged {acknowledged}",
-                found.tail.zxid
+                "{}. See docs/operating/recover-from-disaster.md#moved-directories",
+                disk.describe_flaw(&flaw)
             ));
         }
         Ok(ExportSource {

@@ -7,8 +7,8 @@
 //! directory starts from that. If the server cannot write to either place, it keeps such a file in
 //! the directory of `records`.
 
+use crate::records;
 use falconer_config::{EnsembleConfig, MembershipPath, Settings};
-use crate::{records};
 use falconer_wire::members::Members;
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;

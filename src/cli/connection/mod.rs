@@ -18,7 +18,7 @@ use falconer_client::address::split_chroot;
 use falconer_client::blocking::dial::{CLOSE_TIMEOUT, Dialer};
 use falconer_client::blocking::saved_passwords::PasswordsWithheld;
 use falconer_client::{ClientReply, PendingRequest};
-use falconer_runtime::logging::{stderr_line};
+use falconer_runtime::logging::stderr_line;
 use falconer_runtime::survey::{SurveyOptions, survey, survey_patiently};
 use falconer_wire::code::Code;
 use falconer_wire::extension::{ChildrenPageRequest, ExtensionRequest};

@@ -3,10 +3,10 @@
 
 use super::guard::Call;
 use super::link::{InternalClient, unavailable};
-use falconer_admin::changes::{TreeWrite};
-use falconer_admin::web::{HttpResponse};
-use super::tree::{read_permission};
+use super::tree::read_permission;
 use super::{Outcome, unblock};
+use falconer_admin::changes::TreeWrite;
+use falconer_admin::web::HttpResponse;
 use falconer_client::SessionTicket;
 use falconer_core::tree::path;
 use falconer_wire::request::Request;

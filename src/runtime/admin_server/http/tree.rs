@@ -4,9 +4,9 @@
 
 use super::guard::Call;
 use super::{Outcome, unblock};
-use crate::admin::changes::{fingerprint};
 use crate::control::CoreMessage;
 use falconer_admin::api::{self, MergedResponse, NodeWatchers, TreeLookup};
+use falconer_admin::changes::fingerprint;
 use falconer_admin::fourletter::{WATCHERS, path_argument};
 use falconer_admin::web::{self, HttpResponse};
 use falconer_core::acl::identities::Identities;
