@@ -3,12 +3,14 @@
 import contextlib
 import itertools
 import os
+import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import wire
 
 MOUNT = Path("/sys/fs/cgroup")
+HOLD_MAX_S = 30
 numbers = itertools.count()
 
 
@@ -84,11 +86,12 @@ def disk_cgroup(device: int) -> Iterator[tuple[list[str], Callable[[], contextli
 
         @contextlib.contextmanager
         def holding_writes() -> Iterator[None]:
-            write_limit_file(group).write_text(f"{number} {held}")
-            try:
+            # A held write blocks every sync(2) on the machine. So another process ends the hold, even if this one is killed or stuck.
+            script = f'echo "$1 {held}" > "$0"; echo held; timeout {HOLD_MAX_S} cat; echo "$1 {released}" > "$0"'
+            command = ["sh", "-c", script, str(write_limit_file(group)), number]
+            with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True) as holder:
+                assert holder.stdout is not None and holder.stdout.readline() == b"held\n"
                 yield
-            finally:
-                write_limit_file(group).write_text(f"{number} {released}")
 
         yield entering(group), holding_writes
 
