@@ -393,7 +393,7 @@ impl AdminHandler {
         };
         let dirs = self.disk.directories();
         let used_bytes: Vec<u64> = dirs.iter().map(|dir| dir.used_bytes()).collect();
-        let changes = self.disk.check_files();
+        let changes = self.disk.file_changes();
         let has_started = self.server.ready.load(Ordering::Acquire);
         let serving = self.server.is_ready() || reads_only;
         let certificates = self.certificate_lives(now.wall_ms);

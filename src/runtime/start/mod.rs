@@ -673,20 +673,8 @@ impl RunningServer {
         for core in self.cores {
             core.join();
         }
-        check_files_before_exit(self.disk);
+        self.disk.stop_watching(LAST_CHECK_WAIT);
         audit_event(&self.server, "serverStop", "invoked");
-    }
-}
-
-/// A disk that hangs must not hold up the shutdown, so the check has its own thread.
-fn check_files_before_exit(disk: Arc<FileDisk>) {
-    let (running, ended) = mpsc::channel::<()>();
-    let check = move || {
-        disk.check_before_exit();
-        drop(running);
-    };
-    if std::thread::Builder::new().spawn(check).is_ok() {
-        let _ = ended.recv_timeout(LAST_CHECK_WAIT);
     }
 }
 

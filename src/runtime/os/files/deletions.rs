@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 const REPORTED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// What other programs have done to the directories.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct FileChanges {
     /// The names of the data files that are missing.
     pub missing: Vec<String>,
@@ -109,7 +109,7 @@ impl FileDisk {
 
     /// Checks the paths and the names of the files, and starts to replace the missing ones. Reads
     /// no data file, but may block.
-    pub(crate) fn check_files(&self) -> FileChanges {
+    pub(super) fn check_files(&self) -> FileChanges {
         if self.ignores_changes() {
             return FileChanges::default();
         }

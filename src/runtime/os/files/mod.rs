@@ -6,8 +6,8 @@
 //! client data.
 //!
 //! Both directories are held open, and every data file is opened, created and removed relative to
-//! them. `displacement`, `deletions`, `segments` and `acknowledged` deal with what other programs do
-//! to the directories meanwhile.
+//! them. `watcher` runs the checks of `displacement`, `deletions`, `segments` and `acknowledged`,
+//! which deal with what other programs do to the directories meanwhile.
 
 mod acknowledged;
 mod checks;
@@ -25,6 +25,7 @@ mod reserve;
 mod segments;
 mod shortage;
 mod shutdown;
+mod watcher;
 mod write_locks;
 
 pub(crate) use directory::Directory;
@@ -55,6 +56,7 @@ use std::path::Path;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, mpsc};
+use watcher::FileWatcher;
 
 /// Marker file that tells a server with an empty directory to bootstrap a new ensemble.
 pub const INITIALIZE: &str = "initialize";
@@ -71,6 +73,8 @@ pub struct FileDisk {
     acknowledged: AcknowledgedWrites,
     /// See [`shutdown`].
     ignores_changes: AtomicBool,
+    /// Set once the server runs.
+    watcher: OnceLock<FileWatcher>,
     pacer: WritePacer,
     /// One per file system. Set once the server runs.
     reserves: OnceLock<Vec<DiskReserve>>,
@@ -123,6 +127,7 @@ impl FileDisk {
             displaced: DisplacedPaths::default(),
             acknowledged: AcknowledgedWrites::default(),
             ignores_changes: AtomicBool::new(false),
+            watcher: OnceLock::new(),
             pacer: WritePacer::new(),
             reserves: OnceLock::new(),
             log_is_full: OnceLock::new(),

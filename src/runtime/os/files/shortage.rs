@@ -4,6 +4,7 @@
 
 use super::FileDisk;
 use super::reserve::DiskReserve;
+use super::watcher::FileWatcher;
 use falconer_core::log::DiskRoom;
 use falconer_core::log::disk::Errno;
 use std::sync::atomic::Ordering;
@@ -24,8 +25,9 @@ pub(super) enum FileRole {
 }
 
 impl FileDisk {
-    /// Sets `reserve_bytes` aside on the file system of each directory. From now on, operations
-    /// other than [`FileDisk::segment`] block while descriptors are short.
+    /// Sets `reserve_bytes` aside on the file system of each directory, and starts to watch the
+    /// files. From now on, operations other than [`FileDisk::segment`] block while descriptors are
+    /// short.
     pub(crate) fn begin_serving(self: &Arc<Self>, reserve_bytes: u64) -> io::Result<()> {
         let mut dirs = Vec::from_iter(self.locked_dirs().cloned());
         dirs.dedup_by_key(|dir| dir.get().device());
@@ -35,6 +37,9 @@ impl FileDisk {
                 .collect()
         });
         self.measure_room();
+        let watcher = FileWatcher::start(Arc::downgrade(self))?;
+        self.watcher.get_or_init(|| watcher);
+
         let disk = Arc::downgrade(self);
         let (log_is_full, requests) = mpsc::sync_channel(1);
         self.log_is_full.get_or_init(|| log_is_full);
@@ -49,8 +54,6 @@ impl FileDisk {
                     }
                 }
                 disk.measure_room();
-                disk.check_contents();
-                disk.check_files();
                 drop(disk);
                 must_release = requests.recv_timeout(REFILL_EVERY).is_ok();
             }

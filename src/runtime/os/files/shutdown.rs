@@ -28,7 +28,7 @@ impl FileDisk {
 
     /// Makes the last check of a run, so that the log and the next start know of a change that came
     /// just before the shutdown.
-    pub(crate) fn check_before_exit(&self) {
+    pub(super) fn check_before_exit(&self) {
         self.check_contents();
         if self.ignores_changes() && !self.would_mislead_next_start() {
             return;
