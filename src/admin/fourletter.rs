@@ -77,12 +77,7 @@ pub fn path_of(argument: &[u8]) -> &str {
 
 /// Returns the response to a command that [`argument_bytes`] recognizes. The caller has already
 /// applied the side effects of `crst`, `srst` and `stmk`.
-pub fn answer(word: [u8; 4], allowed: Whitelist, stats: &ServerStats) -> String {
-    answer_with(word, allowed, stats, &KeeperProfile::default())
-}
-
-/// Like [`answer`], with the features that `ftfl` reports.
-pub fn answer_with(
+pub fn answer(
     word: [u8; 4],
     allowed: Whitelist,
     stats: &ServerStats,
@@ -492,7 +487,12 @@ mod tests {
     }
 
     fn ask(word: &str, stats: &ServerStats) -> String {
-        answer(word.as_bytes().try_into().unwrap(), Whitelist::All, stats)
+        answer(
+            word.as_bytes().try_into().unwrap(),
+            Whitelist::All,
+            stats,
+            &KeeperProfile::default(),
+        )
     }
 
     #[test]
@@ -518,7 +518,12 @@ mod tests {
             ask("conf", &stats()),
             captured!("conf").replace("Backlog=-1", "Backlog=50")
         );
-        let refused = answer(*b"ruok", Whitelist::default(), &stats());
+        let refused = answer(
+            *b"ruok",
+            Whitelist::default(),
+            &stats(),
+            &KeeperProfile::default(),
+        );
         assert_eq!(refused, captured!("refused"));
     }
 

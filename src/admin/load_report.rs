@@ -5,13 +5,11 @@ use super::threads::ThreadStats;
 use super::top::Top;
 use serde::{Deserialize, Serialize};
 
-/// The response to `wtop`: the sources of the load, and the threads that carry it. Release 0.2.0
-/// reports no threads.
+/// The response to `wtop`: the sources of the load, and the threads that carry it.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct LoadReport {
     #[serde(flatten)]
     pub top: Top,
-    #[serde(default)]
     pub threads: Vec<ThreadStats>,
 }
 

@@ -13,50 +13,36 @@ const SESSIONS_MAX: usize = 2000;
 /// Maximum number of ephemeral paths listed per session.
 const PATHS_MAX: usize = 20;
 
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct SessionList {
+#[derive(Default, Serialize, Deserialize)]
+struct SessionList {
     /// Number of connected sessions, including those not listed.
-    pub total: usize,
+    total: usize,
     /// Busiest first.
-    pub sessions: Vec<ConnectedSession>,
+    sessions: Vec<ConnectedSession>,
 }
 
 /// A session and its connection.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct ConnectedSession {
-    pub id: String,
+#[derive(Default, Serialize, Deserialize)]
+struct ConnectedSession {
+    id: String,
     /// Id of the server it is connected to; 0 for a standalone server.
-    pub server: u16,
-    pub address: String,
-    pub connected_ms: i64,
-    pub timeout_ms: u32,
-    pub requests: u64,
-    pub watches: u64,
-    pub ephemerals: usize,
+    server: u16,
+    address: String,
+    connected_ms: i64,
+    timeout_ms: u32,
+    requests: u64,
+    watches: u64,
+    ephemerals: usize,
     /// The first few ephemeral paths.
-    pub paths: Vec<String>,
-    pub latency_ms_max: u64,
+    paths: Vec<String>,
+    latency_ms_max: u64,
+    /// `None` for a session of the admin port.
+    tls: Option<bool>,
+    identity: Option<String>,
 }
 
 impl SessionList {
-    /// Lists the sessions connected to this server.
-    pub fn connected(stats: &ServerStats) -> SessionList {
-        let DetailedList { total, sessions } = DetailedList::connected(stats);
-        let sessions = sessions.into_iter().map(|session| session.base).collect();
-        SessionList { total, sessions }
-    }
-
-    /// Adds another server's sessions.
-    pub fn merge(&mut self, other: SessionList) {
-        self.total += other.total;
-        self.sessions.extend(other.sessions);
-        self.sessions
-            .sort_by_key(|session| Reverse(session.requests));
-    }
-}
-
-impl DetailedList {
-    fn connected(stats: &ServerStats) -> DetailedList {
+    fn connected(stats: &ServerStats) -> SessionList {
         let owned: BTreeMap<i64, &Vec<String>> = stats
             .lists
             .ephemerals
@@ -75,24 +61,19 @@ impl DetailedList {
             .take(SESSIONS_MAX)
             .map(|(connection, session)| {
                 let paths = owned.get(&session.id).map_or(&[][..], |paths| paths);
-                DetailedSession {
-                    base: ConnectedSession::of(stats, connection, session, paths),
-                    tls: (!stats.internal_sessions.contains(&session.id))
-                        .then_some(connection.is_secure),
-                    identity: stats.identities.get(&session.id).cloned(),
-                }
+                ConnectedSession::of(stats, connection, session, paths)
             });
-        DetailedList {
+        SessionList {
             total,
             sessions: sessions.collect(),
         }
     }
 
-    fn merge(&mut self, other: DetailedList) {
+    fn merge(&mut self, other: SessionList) {
         self.total += other.total;
         self.sessions.extend(other.sessions);
         self.sessions
-            .sort_by_key(|session| Reverse(session.base.requests));
+            .sort_by_key(|session| Reverse(session.requests));
     }
 }
 
@@ -114,31 +95,17 @@ impl ConnectedSession {
             ephemerals: paths.len(),
             paths: paths[..paths.len().min(PATHS_MAX)].to_vec(),
             latency_ms_max: session.latency.max_ms,
+            tls: (!stats.internal_sessions.contains(&session.id)).then_some(connection.is_secure),
+            identity: stats.identities.get(&session.id).cloned(),
         }
     }
-}
-
-/// A [`SessionList`] with the fields that the released type lacks.
-#[derive(Default, Serialize, Deserialize)]
-struct DetailedList {
-    total: usize,
-    sessions: Vec<DetailedSession>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct DetailedSession {
-    #[serde(flatten)]
-    base: ConnectedSession,
-    /// `None` for a session of the admin port, and from releases up to 0.5.0.
-    tls: Option<bool>,
-    identity: Option<String>,
 }
 
 /// A member's response to `wses`.
 #[derive(Default, Serialize, Deserialize)]
 pub struct MemberSessions {
     #[serde(flatten)]
-    list: DetailedList,
+    list: SessionList,
     /// Connected sessions that own ephemeral nodes but do not fit in `list`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     unlisted_owners: Vec<String>,
@@ -146,17 +113,13 @@ pub struct MemberSessions {
 
 impl MemberSessions {
     pub fn of(stats: &ServerStats) -> MemberSessions {
-        let list = DetailedList::connected(stats);
+        let list = SessionList::connected(stats);
         let connected: BTreeSet<i64> = stats
             .connections
             .iter()
             .filter_map(|connection| Some(connection.session.as_ref()?.id))
             .collect();
-        let listed: BTreeSet<&String> = list
-            .sessions
-            .iter()
-            .map(|session| &session.base.id)
-            .collect();
+        let listed: BTreeSet<&String> = list.sessions.iter().map(|session| &session.id).collect();
         let owners = stats
             .lists
             .ephemerals
@@ -179,7 +142,7 @@ impl MemberSessions {
 #[derive(Serialize)]
 pub struct EnsembleSessions {
     #[serde(flatten)]
-    connected: DetailedList,
+    connected: SessionList,
     /// `None` while this server does not know the current tree.
     disconnected_total: Option<usize>,
     disconnected: Vec<DisconnectedSession>,
@@ -225,7 +188,7 @@ impl EnsembleSessions {
         let connected: BTreeSet<&String> = list
             .sessions
             .iter()
-            .map(|session| &session.base.id)
+            .map(|session| &session.id)
             .chain(&unlisted_owners)
             .collect();
         let owners = after
@@ -271,7 +234,7 @@ impl EnsembleSessions {
             .connected
             .sessions
             .iter_mut()
-            .map(|DetailedSession { base, .. }| (&base.id, base.ephemerals, &mut base.paths));
+            .map(|session| (&session.id, session.ephemerals, &mut session.paths));
         let disconnected = self
             .disconnected
             .iter_mut()
@@ -296,7 +259,7 @@ impl EnsembleSessions {
             .connected
             .sessions
             .iter_mut()
-            .flat_map(|session| &mut session.base.paths);
+            .flat_map(|session| &mut session.paths);
         connected.chain(
             self.disconnected
                 .iter_mut()

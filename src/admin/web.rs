@@ -5,11 +5,9 @@ pub use super::response::HttpResponse;
 
 use super::api::TreeLookup;
 use super::commands::{self, AdminCommand};
-use super::fourletter::{HISTORY, SESSIONS, TOP};
 use super::metrics;
 use super::stats::ServerStats;
 use super::status::ServerStatus;
-use falconer_config::rights::Right;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
 use percent_encoding::percent_decode_str;
@@ -20,31 +18,10 @@ const STALL_TIMEOUT_MS: u64 = 30_000;
 /// Maximum number of paths in a search result.
 const SEARCH_RESULTS_MAX: usize = 200;
 
-/// A parsed route.
+/// A page that needs at most the stats of this server.
 pub enum Page {
     /// A static file of the console.
     Console(&'static ConsoleAsset),
-    /// Ensemble status. Like `History`, `Sessions` and `Top`, it aggregates all servers.
-    Ensemble,
-    History {
-        after_ms: i64,
-    },
-    Sessions,
-    Top,
-    /// A lookup in the tree.
-    Tree(TreeLookup),
-    /// A search for nodes by a substring of their name.
-    Search {
-        path: String,
-        text: String,
-        limit: usize,
-    },
-    /// The size of a subtree.
-    Size {
-        path: String,
-    },
-    /// The caller's identity, if the caller may make changes.
-    Identity,
     /// The OpenAPI description.
     OpenApi,
     /// Liveness probe.
@@ -54,17 +31,12 @@ pub enum Page {
     /// The status of this server, as `stts` reports it on the client port.
     Status,
     Metrics,
-    /// Sets the log filter.
-    Log {
-        levels: String,
-    },
     Commands,
     Command {
         command: &'static AdminCommand,
         /// The mask passed to `set_trace_mask`.
         argument: i64,
     },
-    Download(AdminDownload),
     /// An invalid command, reported as ZooKeeper does: the requested name and the error.
     Failed(String, String),
 }
@@ -137,64 +109,10 @@ pub static CONSOLE: [ConsoleAsset; 26] = [
 ];
 
 impl Page {
-    /// Parses a URL of release 0.1.0. Only library users need this. `commands` is the base path of
-    /// the AdminServer commands.
-    pub fn of(path: &str, query: &str, commands: &str) -> Option<Page> {
-        if let Some(rest) = path.strip_prefix(commands) {
-            match rest.strip_prefix('/') {
-                Some("") => return Some(Page::Commands),
-                Some(name) => return Some(Page::command(name, query)),
-                None if rest.is_empty() => return Some(Page::Commands),
-                None => {}
-            }
-        }
-        if let Some(asset) = CONSOLE.iter().find(|asset| asset.path == path) {
-            return Some(Page::Console(asset));
-        }
-        Some(match path {
-            "/api/ensemble" => Page::Ensemble,
-            "/api/history" => Page::History {
-                after_ms: parameter(query, "after_ms").parse().unwrap_or(0),
-            },
-            "/api/sessions" => Page::Sessions,
-            "/api/top" => Page::Top,
-            "/api/node" => Page::Tree(TreeLookup::Node {
-                path: parameter(query, "path"),
-            }),
-            "/api/children" => Page::Tree(children_lookup(query)),
-            "/api/search" => Page::Search {
-                path: parameter(query, "path"),
-                text: parameter(query, "text"),
-                limit: search_limit(query),
-            },
-            "/api/size" => Page::Size {
-                path: parameter(query, "path"),
-            },
-            "/api/identity" => Page::Identity,
-            "/api/openapi.json" => Page::OpenApi,
-            "/backup" => Page::Download(AdminDownload::Snapshot),
-            "/backup/past" => Page::Download(AdminDownload::Past),
-            "/backup/changes" => Page::Download(AdminDownload::Changes {
-                after: log_position(query)?,
-            }),
-            "/livez" => Page::Live,
-            "/readyz" => Page::Ready,
-            "/statusz" => Page::Status,
-            "/metrics" => Page::Metrics,
-            "/log" => Page::Log {
-                levels: parameter(query, "level"),
-            },
-            _ => return None,
-        })
-    }
-
     pub fn command(name: &str, query: &str) -> Page {
         let Some(command) = AdminCommand::find(name) else {
             return Page::Failed(name.into(), format!("Unknown command: {name}"));
         };
-        if command.is_download() {
-            return Page::Download(AdminDownload::ZooKeeper);
-        }
         let mut argument = 0;
         if command.word == *b"stmk" {
             let mask = query
@@ -219,10 +137,7 @@ impl Page {
     /// it needs no stats.
     pub fn question(&self) -> Option<([u8; 4], Box<[u8]>)> {
         let word = match self {
-            Page::Ready | Page::Status | Page::Ensemble => *b"srvr",
-            Page::History { .. } => HISTORY,
-            Page::Sessions => SESSIONS,
-            Page::Top => TOP,
+            Page::Ready | Page::Status => *b"srvr",
             Page::Metrics => *b"mntr",
             Page::Command { command, argument } => {
                 return Some((command.word, Box::new(argument.to_be_bytes())));
@@ -230,32 +145,12 @@ impl Page {
             Page::Console(_) | Page::Live | Page::Commands | Page::Failed(..) | Page::OpenApi => {
                 return None;
             }
-            Page::Tree(_)
-            | Page::Search { .. }
-            | Page::Size { .. }
-            | Page::Identity
-            | Page::Log { .. }
-            | Page::Download(_) => return None,
         };
         Some((word, Box::default()))
     }
 
-    /// Returns true if a loopback listener serves this route only to requests that name a loopback
-    /// host. Probes and metrics are exempt.
-    pub fn is_private(&self) -> bool {
-        !matches!(self, Page::Live | Page::Ready | Page::Metrics)
-    }
-
-    /// Returns true if the route resets stats or sets the trace mask.
-    pub fn resets_stats(&self) -> bool {
-        matches!(self, Page::Command { command, .. } if command.right == Right::Reset)
-    }
-
     /// Builds the response. `stats` must be filled in if [`Page::question`] returns a command.
     /// `silent_ms` is the time since the slowest core's last event loop iteration.
-    ///
-    /// Panics for routes that the runtime handles: ensemble-wide data, the tree, identity, the log
-    /// filter and downloads.
     pub fn respond(&self, stats: &ServerStats, silent_ms: u64, commands: &str) -> HttpResponse {
         match self {
             Page::Console(asset) => HttpResponse {
@@ -295,7 +190,6 @@ impl Page {
                 }
             }
             Page::Failed(name, why) => HttpResponse::json(commands::failed(name, why)),
-            _ => unreachable!("the runtime handles this route"),
         }
     }
 }
@@ -348,9 +242,12 @@ mod tests {
 
     fn ask(path: &str, stats: &ServerStats) -> HttpResponse {
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
-        Page::of(path, query, "/commands")
-            .unwrap()
-            .respond(stats, 0, "/commands")
+        let page = match path {
+            "/commands" => Page::Commands,
+            "/readyz" => Page::Ready,
+            _ => Page::command(path.trim_start_matches("/commands/"), query),
+        };
+        page.respond(stats, 0, "/commands")
     }
 
     fn fields(path: &str, stats: &ServerStats) -> Value {
@@ -409,10 +306,6 @@ mod tests {
             fields("/commands/stmk?traceMask=x", &serving())["error"],
             "setTraceMask requires long traceMask argument, got x"
         );
-        assert!(
-            Page::of("/commandsx", "", "/commands").is_none()
-                && Page::of("/nowhere", "", "/commands").is_none()
-        );
     }
 
     #[test]
@@ -452,17 +345,8 @@ mod tests {
 
     #[test]
     fn query_parameters_are_percent_decoded() {
-        let page = Page::of(
-            "/api/children",
-            "path=%2Fa%20b%2F%C3%A9&after=x%26y&limit=7",
-            "/commands",
-        )
-        .unwrap();
-        let Page::Tree(lookup) = page else {
-            panic!("expected a tree lookup")
-        };
         assert_eq!(
-            lookup,
+            children_lookup("path=%2Fa%20b%2F%C3%A9&after=x%26y&limit=7"),
             TreeLookup::Children {
                 path: "/a b/é".into(),
                 after: "x&y".into(),
@@ -472,25 +356,13 @@ mod tests {
     }
 
     #[test]
-    fn download_routes_are_parsed() {
-        let of = |path: &str, query: &str| match Page::of(path, query, "/commands") {
-            Some(Page::Download(what)) => Some(what),
-            _ => None,
-        };
-        assert_eq!(of("/backup", ""), Some(AdminDownload::Snapshot));
-        assert_eq!(
-            of("/commands/snap", "streaming=true"),
-            Some(AdminDownload::ZooKeeper)
-        );
+    fn a_log_position_has_a_zxid_and_a_chain() {
         let after = LogPosition {
             zxid: Zxid::new(2, 1),
             chain: 0xff,
         };
-        assert_eq!(
-            of("/backup/changes", "after=200000001-ff"),
-            Some(AdminDownload::Changes { after })
-        );
-        assert_eq!(of("/backup/changes", "after=2"), None);
+        assert_eq!(log_position("after=200000001-ff"), Some(after));
+        assert_eq!(log_position("after=2"), None);
     }
 
     #[test]

@@ -4,6 +4,9 @@
 //! batch directly from the request's bytes. Versions, names and owners are final results, so
 //! applying a transaction involves no decisions. A rejected write is also a transaction
 //! ([`Op::Error`]), so a client never sees an error that depends on uncommitted state.
+//!
+//! The layout of an archive is the disk format. So the fields of [`Txn`], [`Op`] and [`Change`], and
+//! the order of their variants, must not change.
 
 use crate::code::Code;
 use crate::zxid::Zxid;

@@ -6,8 +6,7 @@
 //! marker bit. The pair grants the same permissions on the node, and `getAcl` joins it again.
 //!
 //! The distinction is ordinary ACL data. It therefore survives snapshots, backups and exports, and
-//! needs no new log format: a server of release 0.1.0 applies the same transaction, computes the
-//! same digest and does not take the pair for an operator either.
+//! stored data holds these pairs, so their form must not change.
 
 use super::perm;
 use falconer_wire::record::Acl;

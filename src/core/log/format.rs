@@ -27,7 +27,7 @@ pub struct FormatOptions {
     pub member: bool,
     /// True if the directory replaces a corrupt one. See `Superblock::after_damage`.
     pub after_damage: bool,
-    /// See `Superblock::founds`.
+    /// See `Superblock::bootstraps`.
     pub bootstraps: bool,
 }
 

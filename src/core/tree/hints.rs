@@ -13,8 +13,8 @@ pub(crate) struct NodeHints {
     keys: [u64; TOGETHER],
     added: usize,
     nodes: [HeapHandle; TOGETHER],
-    /// The part of `nodes` that no lookup has used. One thread changes it, but a `Cell` would make
-    /// a released type lose `Sync`.
+    /// The part of `nodes` that no lookup has used. One thread changes it, but a `Cell` would keep
+    /// threads from sharing the tree.
     next: AtomicUsize,
     end: usize,
     /// The version of the tree that has these nodes.

@@ -265,7 +265,7 @@ impl AdminHandler {
         if self.enforces_authentication {
             stats.hide_namespaces();
         }
-        let text = fourletter::answer_with(word, allowed, &stats, &self.keeper);
+        let text = fourletter::answer(word, allowed, &stats, &self.keeper);
         if self.server.keeper.enabled {
             keeper::adapt(word, text, &stats)
         } else {

@@ -279,17 +279,8 @@ impl Pipeline {
     /// Keeps the tree within `bytes`, which the host derives from the memory that the process
     /// really uses. Ignored while a background thread has the tree or builds another, whose memory
     /// is not counted yet.
-    pub fn cap_tree_bytes(&mut self, bytes: usize, now: ClockReading) {
-        self.cap_tree_beside_clients(bytes, 0, now);
-    }
-
-    /// Like [`Pipeline::cap_tree_bytes`], if closing connections would free another `client_bytes`.
-    pub fn cap_tree_beside_clients(
-        &mut self,
-        bytes: usize,
-        client_bytes: usize,
-        now: ClockReading,
-    ) {
+    /// Closing connections would free another `client_bytes`.
+    pub fn cap_tree_bytes(&mut self, bytes: usize, client_bytes: usize, now: ClockReading) {
         if self.installing.is_none() && self.unapplied.is_empty() && !self.is_busy() {
             self.sequencer.cap_tree_bytes(bytes, client_bytes);
             self.drain_effects(now);

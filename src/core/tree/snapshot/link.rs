@@ -370,7 +370,7 @@ mod tests {
         let mut loader = SnapshotLoader::new(true);
         loader.push(&records);
         let state = loader
-            .finish_with(|jobs| {
+            .finish_on(|jobs| {
                 for job in jobs.into_iter().rev() {
                     job();
                 }

@@ -331,35 +331,16 @@ impl SnapshotLoader {
         self.finish_on(run_in_order)
     }
 
-    /// Like [`SnapshotLoader::finish`]. `run_all` must run every job, in any order and on any
-    /// threads.
-    pub fn finish_with(
-        self,
-        run_all: impl FnOnce(Vec<LoadJob<'_>>),
-    ) -> Result<TreeState, SnapshotLoadError> {
-        let mut first = Some(run_all);
-        self.finish_by(&mut |jobs| match first.take() {
-            Some(run_all) => run_all(jobs),
-            None => run_in_order(jobs),
-        })
-    }
-
-    /// Like [`SnapshotLoader::finish_with`], but more steps run as jobs.
-    pub fn finish_on(self, mut run_all: JobRunner) -> Result<TreeState, SnapshotLoadError> {
-        self.finish_by(&mut run_all)
-    }
-
-    fn finish_by(
-        mut self,
-        run_all: &mut dyn FnMut(Vec<LoadJob<'_>>),
-    ) -> Result<TreeState, SnapshotLoadError> {
+    /// Like [`SnapshotLoader::finish`], with the work divided into jobs for `run_all`.
+    pub fn finish_on(mut self, mut run_all: JobRunner) -> Result<TreeState, SnapshotLoadError> {
         if let Some(bad) = self.error {
             return Err(bad);
         }
-        self.complete(run_all).map_err(|what| SnapshotLoadError {
-            offset: self.offset,
-            what,
-        })?;
+        self.complete(&mut run_all)
+            .map_err(|what| SnapshotLoadError {
+                offset: self.offset,
+                what,
+            })?;
         Ok(self.state)
     }
 

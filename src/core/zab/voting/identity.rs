@@ -47,7 +47,7 @@ impl DiskIdentity {
         self.replaces_corrupt_disk
     }
 
-    /// See [`ZabStartState::founds`].
+    /// See [`ZabStartState::bootstraps`].
     pub(crate) fn is_declared_new(&self) -> bool {
         self.is_declared_new
     }

@@ -493,7 +493,7 @@ impl PipelineDriver {
                 client_bytes,
             } => self
                 .pipeline
-                .cap_tree_beside_clients(bytes as usize, client_bytes as usize, now),
+                .cap_tree_bytes(bytes as usize, client_bytes as usize, now),
             PipelineMessage::Evicted => self.pipeline.evicted(),
             PipelineMessage::Scrubbed {
                 zxid,
