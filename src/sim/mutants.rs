@@ -96,6 +96,10 @@ pub const MUTANTS: &[(&str, &str)] = &[
         "a server with a new disk helps to admit itself",
     ),
     (
+        "FormatsCorruptFiles",
+        "the verdict on corrupt files is that of a directory that never had data",
+    ),
+    (
         "DamagedServersFound",
         "servers that have quarantined corrupt data bootstrap a new ensemble",
     ),

@@ -1,6 +1,7 @@
 //! Opens a data directory as the server does, with a tree that is loaded while recovery scans the
 //! log.
 
+use falconer_core::log::verdict::{Evidence, Peers, Verdict};
 use falconer_core::log::ScannedBatches;
 use falconer_core::log::recovery::{
     ConcurrentLoad, RecoveredLog, RecoveryError, named_snapshot, sync_and_inspect_beside,
@@ -21,25 +22,22 @@ pub(crate) struct SimPreload {
 }
 
 impl SimPreload {
-    /// Recovers the directory and begins the next run. There is no preload without an intact
-    /// snapshot.
-    pub(crate) fn open(
+    /// Recovers the directory, and returns the server's verdict on it. There is no preload without
+    /// an intact snapshot.
+    pub(crate) fn inspect(
         disk: &SimDisk,
-        is_member: bool,
+        peers: Peers,
         preload: &mut Option<SimPreload>,
-    ) -> Result<RecoveredLog, RecoveryError> {
-        let inspected = sync_and_inspect_beside(disk, || {
+    ) -> (Verdict, Result<RecoveredLog, RecoveryError>) {
+        let mut inspected = sync_and_inspect_beside(disk, || {
             *preload = SimPreload::begin(disk);
             preload.as_mut()
         });
-        let found = if is_member {
-            accept_repairable(disk, inspected)
-        } else {
-            inspected
-        }?
-        .next_run(false);
-        found.begin_run(disk)?;
-        Ok(found)
+        if peers != Peers::None {
+            inspected = accept_repairable(disk, inspected);
+        }
+        let evidence = Evidence::gather(disk, inspected.as_ref(), Vec::new(), peers);
+        (evidence.verdict(), inspected)
     }
 
     fn begin(disk: &SimDisk) -> Option<SimPreload> {

@@ -160,6 +160,9 @@ impl Evidence {
             }
             (LogState::Absent, Some(flaw)) => return Verdict::Refuse(flaw.clone()),
             (LogState::Unusable, _) => return Verdict::Refuse(Flaw::Unreadable),
+            (LogState::Corrupt, _) if falconer_wire::mutant!(FormatsCorruptFiles) => {
+                return Verdict::Format;
+            }
             (LogState::Corrupt, _) => return set_aside(Flaw::Unreadable),
             (LogState::Repairable | LogState::Unused | LogState::Intact, _) => {}
         }

@@ -1,5 +1,6 @@
 //! Injects the plan's faults, restarts servers afterwards, and heals everything at the end.
 
+use falconer_core::log::verdict::{Peers, Verdict};
 use super::*;
 use crate::damage;
 use crate::faulty_peer;
@@ -752,7 +753,18 @@ impl World {
         // A plan counts the reads of a plain start to select the one that fails.
         let mut preload = None;
         let opened = match (fails, settings.members.is_some()) {
-            (None, is_member) => SimPreload::open(&machine.disk, is_member, &mut preload),
+            (None, is_member) => {
+                let peers = if is_member { Peers::Listed } else { Peers::None };
+                match SimPreload::inspect(&machine.disk, peers, &mut preload) {
+                    // The checker cannot forget the sessions of a directory that is discarded.
+                    (Verdict::Use | Verdict::Repair | Verdict::Discard, Ok(found)) => {
+                        let found = found.next_run(false);
+                        found.begin_run(&machine.disk).map(|()| found)
+                    }
+                    (Verdict::Refuse(_), Err(error)) => Err(error),
+                    (verdict, _) => return self.set_files_aside(server, verdict),
+                }
+            }
             (Some(_), true) => repair::open(&machine.disk, false, || ()),
             (Some(_), false) => recovery::open(&machine.disk),
         };
@@ -790,7 +802,7 @@ impl World {
         if self.plan.limited_server == Some(server) {
             process
                 .pipeline
-                .cap_tree_bytes(*majority::LOW_TREE_LIMIT, now);
+                .cap_tree_bytes(*majority::LOW_TREE_LIMIT, 0, now);
         }
         let is_current = !self.has_old_data(server);
         if found.corrupt_range.is_none() && is_current {
@@ -812,6 +824,17 @@ impl World {
         }
         self.wake_pipeline(&mut process, server, 10);
         self.machine(server).process = Some(process);
+    }
+
+    /// Replaces the files that a starting server does not use. Only corrupt ones deserve that (B2).
+    fn set_files_aside(&mut self, server: u16, verdict: Verdict) {
+        assert!(
+            self.machines[&server].damaged && !matches!(verdict, Verdict::Refuse(_)),
+            "B2: server {server} does not start: {verdict:?}"
+        );
+        falconer_wire::mark!("corrupt files quarantined at startup");
+        self.put_in_empty_disk(server, verdict != Verdict::Format);
+        self.after(1000, SimEvent::Restart { server });
     }
 
     /// Ends all faults.
