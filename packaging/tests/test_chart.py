@@ -95,6 +95,7 @@ def test_selectors_match_only_their_targets():
         ({"replica": 3}, "replica"),
         ({"settings": {"client.port": 1}}, "client.port cannot be changed"),
         ({"backup": {"enabled": True}}, "needs tls.secretName"),
+        ({"tls": {"secretName": "a"}, "backup": {"enabled": True, "upload": {"remote": ":sftp,host=a,pass=b:c"}}}, "contains a credential"),
     ],
 )
 def test_invalid_values(values, message):

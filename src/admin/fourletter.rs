@@ -479,6 +479,7 @@ mod tests {
                 session_timeout_ms_max: 40_000,
                 backlog: 50,
                 server_id: 0,
+                enforces_quotas: false,
                 ensemble: None,
                 text: String::new(),
             },

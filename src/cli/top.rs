@@ -8,6 +8,7 @@ use crate::access::ClientSettings;
 use crate::backup::AdminPort;
 use crate::error::CliError;
 use crate::output::print;
+use crate::terminal::interrupt::DeferredSignals;
 use crate::tls_options::TlsOptions;
 use clap::Args;
 use falconer_admin::fourletter;
@@ -117,9 +118,12 @@ pub fn run(arguments: &TopArguments) -> Exit {
             thread::sleep(POLL_INTERVAL.saturating_sub(begin.elapsed()));
         }
     });
-    let shown = ratatui::run(|terminal| -> std::io::Result<()> {
+    // A signal must not leave the terminal in raw mode.
+    let signals = DeferredSignals::new();
+    let shown = ratatui::run(|terminal| -> Result<(), CliError> {
         let mut view = TopScreen::default();
         loop {
+            signals.check()?;
             let now = report.lock().expect("no panic under this lock").clone();
             terminal.draw(|frame| view.draw(frame, &now))?;
             if event::poll(KEY_POLL_INTERVAL)?

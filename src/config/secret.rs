@@ -7,6 +7,7 @@
 pub use falconer_client::Password;
 
 use crate::error::{ConfigError, ConfigLocation};
+use falconer_wire::shell;
 use std::fmt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -68,7 +69,7 @@ fn read(file: &Path, named_at: &ConfigLocation) -> Result<Vec<u8>, ConfigError> 
     if about.permissions().mode() & OTHERS != 0 {
         return refuse(format!(
             "is accessible to all users; run `chmod o= {}`",
-            file.display()
+            shell::quote(file.display())
         ));
     }
     if about.len() > BYTES_MAX as u64 {
@@ -81,7 +82,7 @@ fn read(file: &Path, named_at: &ConfigLocation) -> Result<Vec<u8>, ConfigError> 
     if bytes.len() < BYTES_MIN {
         let remedy = format!(
             "run `(umask 077; head -c 32 /dev/urandom | base64 > {})` and copy the file to every server",
-            file.display()
+            shell::quote(file.display())
         );
         return refuse(format!(
             "has {} bytes but needs at least {BYTES_MIN}; {remedy}",

@@ -9,6 +9,7 @@ use crate::shell_flow::{ControlFlow, Separator, Truth, UNKNOWN};
 use crate::text_file::read;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::iter::Peekable;
 use std::path::Path;
 use std::str::Chars;
@@ -188,9 +189,10 @@ impl ShellVariables {
                 return Ok(());
             }
             ("eval", _) => Some((arguments.join(" "), file, line)),
-            ("." | "source", [script, ..]) => read(Path::new(script))
-                .ok()
-                .map(|text| (text, Path::new(script), 1)),
+            ("." | "source", _) if self.nested_scripts >= NESTED_SCRIPTS_MAX => None,
+            ("." | "source", [script, ..]) => {
+                read_included(Path::new(script))?.map(|text| (text, Path::new(script), 1))
+            }
             _ if command == ":" || !arguments.iter().any(|word| word.starts_with("-D")) => {
                 return Ok(());
             }
@@ -225,6 +227,16 @@ impl ShellVariables {
         }
         self.values.insert(name.into(), value);
         Ok(())
+    }
+}
+
+/// Returns `None` for a script that cannot be read, which a shell skips too.
+fn read_included(script: &Path) -> Result<Option<String>, ConfigError> {
+    match read(script) {
+        Err(ConfigError::Unreadable { file, error }) if error.kind() == ErrorKind::FileTooLarge => {
+            Err(ConfigError::Unreadable { file, error })
+        }
+        text => Ok(text.ok()),
     }
 }
 

@@ -87,22 +87,58 @@ pub(crate) fn from_environment(
                 );
                 return Err(ConfigError::Refused { place, what });
             }
-            match unquote(word).strip_prefix("-D") {
-                Some(definition) => {
-                    let source = if word.contains(UNKNOWN) {
-                        PropertySource::Unevaluated
-                    } else {
-                        PropertySource::Environment
-                    };
-                    found.push(property(&definition.replace(UNKNOWN, ""), place, source));
+            match options_file(word) {
+                Some(file) if file.contains(UNKNOWN) => {
+                    let what = format!(
+                        "{name} names a file that could hold any -D option, and that depends on \
+                         a command or a condition, but the script is not run; name the file \
+                         unconditionally, or move its options to the zoo.cfg"
+                    );
+                    return Err(ConfigError::Refused { place, what });
                 }
-                None if unquote(word).starts_with("-javaagent:") => builder.warn(format!(
-                    "{place}: ignoring -javaagent: there is no JVM. For Prometheus, use /metrics \
-                     on the admin port, or set metrics.port (metricsProvider.httpPort) to the \
-                     agent's port"
-                )),
-                None => {}
+                Some(file) => found.extend(from_options_file(Path::new(file), builder)?),
+                None => found.extend(from_option(word, place, builder)),
             }
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the property that a JVM option defines.
+fn from_option(word: &str, place: ConfigLocation, builder: &mut ConfigBuilder) -> Option<Property> {
+    if unquote(word).starts_with("-javaagent:") {
+        builder.warn(format!(
+            "{place}: ignoring -javaagent: there is no JVM. For Prometheus, use /metrics on the \
+             admin port, or set metrics.port (metricsProvider.httpPort) to the agent's port"
+        ));
+    }
+    let definition = unquote(word).strip_prefix("-D")?;
+    let source = if word.contains(UNKNOWN) {
+        PropertySource::Unevaluated
+    } else {
+        PropertySource::Environment
+    };
+    Some(property(&definition.replace(UNKNOWN, ""), place, source))
+}
+
+/// Returns the file from which a JVM would read further options in place of `word`.
+fn options_file(word: &str) -> Option<&str> {
+    ["@", "-XX:VMOptionsFile="]
+        .into_iter()
+        .find_map(|prefix| unquote(word).strip_prefix(prefix))
+}
+
+fn from_options_file(
+    file: &Path,
+    builder: &mut ConfigBuilder,
+) -> Result<Vec<Property>, ConfigError> {
+    let mut found = Vec::new();
+    for (line, number) in read(file)?.lines().zip(1..) {
+        let words = line.split_whitespace();
+        for word in words.take_while(|word| !word.starts_with('#')) {
+            let place = ConfigLocation::line(file, number);
+            // The JVM removes quotes anywhere in a word, as in `-Dkey="value"`.
+            found.extend(from_option(&word.replace(['"', '\''], ""), place, builder));
         }
     }
     Ok(found)

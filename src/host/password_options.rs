@@ -8,22 +8,45 @@ const OPTIONS: [&str; 5] = [
     "--source-sasl",
     "--tls-password",
 ];
+/// The variables with such a value, which a command may assign.
+const VARIABLES: [&str; 5] = [
+    "FALCONER_AUTH",
+    "FALCONER_SASL",
+    "FALCONER_SOURCE_AUTH",
+    "FALCONER_SOURCE_SASL",
+    "FALCONER_TLS_PASSWORD",
+];
 /// In lower case, the ends of the `-D` keys whose value is a password or its hash.
 const KEY_ENDS: [&str; 2] = ["password", "digest"];
 
-/// Returns the offset at which a password starts in `word`, which follows `previous`. It extends to
-/// the end of the word.
-pub fn password_start(previous: &[u8], word: &[u8]) -> Option<usize> {
+/// Returns the offset at which a password starts in `word`, which follows `previous`. The password
+/// may extend to the end of the word. A word may be a whole command, as after `sh -c`.
+pub(crate) fn password_start(previous: &[u8], word: &[u8]) -> Option<usize> {
+    let mut previous = previous;
+    let mut offset = 0;
+    for part in word.split(u8::is_ascii_whitespace) {
+        if let Some(start) = start_in_part(previous, part) {
+            return Some(offset + start);
+        }
+        offset += part.len() + 1;
+        previous = part;
+    }
+    None
+}
+
+/// Like [`password_start`], for a word without spaces.
+fn start_in_part(previous: &[u8], part: &[u8]) -> Option<usize> {
     let is_option = |name: &[u8]| OPTIONS.iter().any(|option| option.as_bytes() == name);
     if is_option(previous) {
         return Some(0);
     }
-    let name_bytes = word.iter().position(|byte| *byte == b'=')?;
-    let name = &word[..name_bytes];
+    let name_bytes = part.iter().position(|byte| *byte == b'=')?;
+    let name = &part[..name_bytes];
+    let is_variable = VARIABLES.iter().any(|variable| variable.as_bytes() == name);
     let is_property = previous == b"-D" || name.starts_with(b"-D");
     let key = name.to_ascii_lowercase();
     let is_secret_key = KEY_ENDS.iter().any(|end| key.ends_with(end.as_bytes()));
-    (is_option(name) || (is_property && is_secret_key)).then_some(name_bytes + 1)
+    (is_option(name) || is_variable || (is_property && is_secret_key)).then_some(name_bytes + 1)
 }
 
 #[cfg(test)]
@@ -38,6 +61,8 @@ mod tests {
             ("serve", "-Dssl.keyStore.password=b", Some("b")),
             ("-D", "digest_auth.super_digest=a:b=", Some("a:b=")),
             ("serve", "-Dssl.keyStore.passwordPath=/a", None),
+            ("-c", "falconer ls / --sasl a:b | wc", Some("a:b | wc")),
+            ("1s", "FALCONER_AUTH=digest:a:b x", Some("digest:a:b x")),
             ("/a", "password=b", None),
             ("--server", "a:1", None),
         ] {

@@ -28,6 +28,8 @@ pub const HEADER_BYTES: usize = 128;
 pub const BODY_START: usize = LOCAL_HEADER_BYTES + HEADER_BYTES;
 /// The place of [`BatchHeader::chain`] in the buffer.
 const CHAIN_FIELD: Range<usize> = LOCAL_HEADER_BYTES + 80..LOCAL_HEADER_BYTES + 96;
+/// The place of the salt in the buffer: see [`BatchBuilder::set_salt`].
+const SALT_FIELD: Range<usize> = LOCAL_HEADER_BYTES + 96..LOCAL_HEADER_BYTES + 112;
 /// "FBAT", little endian.
 pub const MAGIC: u32 = u32::from_le_bytes(*b"FBAT");
 /// The only batch format that this code reads and writes.
@@ -46,7 +48,7 @@ pub struct LogPosition {
 ///   0 magic u32   4 format u16   6 zero u16   8 cluster u128   24 epoch u32   28 count u32
 ///  32 first_zxid u64   40 last_zxid u64   48 committed u64 (watermark at creation)
 ///  56 bytes u32 (header + transactions + table)   60 table u32 (its start in the buffer)
-///  64 prev chain u128   80 chain u128   96 zeros
+///  64 prev chain u128   80 chain u128   96 salt u128 (zero in most batches)   112 zeros
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BatchHeader {
@@ -165,6 +167,7 @@ pub struct BatchBuilder {
     first_zxid: Zxid,
     last_zxid: Zxid,
     scratch: ArchiveScratch,
+    salt: u128,
 }
 
 /// The transaction does not fit in the open batch. Close the batch and retry; an empty builder
@@ -181,6 +184,7 @@ impl Default for BatchBuilder {
             first_zxid: Zxid::ZERO,
             last_zxid: Zxid::ZERO,
             scratch: ArchiveScratch::default(),
+            salt: 0,
         }
     }
 }
@@ -239,6 +243,11 @@ impl BatchBuilder {
             };
             self.buf = AlignedBuf::with_capacity(bytes.min(TXN_BYTES_MAX + BLOCK_BYTES));
         }
+    }
+
+    /// Makes the chain hash of the open batch, and so of all later ones, depend on `salt`.
+    pub fn set_salt(&mut self, salt: u128) {
+        self.salt = salt;
     }
 
     /// Discards the open batch, after the server that proposed it has lost leadership.
@@ -321,6 +330,7 @@ impl BatchBuilder {
             chain: 0,
         };
         header.encode(&mut buf[LOCAL_HEADER_BYTES..]);
+        buf[SALT_FIELD].copy_from_slice(&std::mem::take(&mut self.salt).to_le_bytes());
         header.chain = chain_hash(&mut buf, header.bytes as usize);
         buf[CHAIN_FIELD].copy_from_slice(&header.chain.to_le_bytes());
         self.end = BODY_START;
@@ -588,6 +598,20 @@ mod tests {
             .encode(&mut bytes);
             assert_eq!(BatchHeader::decode(&bytes), Err(BatchError::Shape));
         }
+    }
+
+    #[test]
+    fn a_salt_changes_the_chain_hash_of_one_batch() {
+        let mut builder = BatchBuilder::default();
+        let [plain, salted, next] = [None, Some(7), None].map(|salt| {
+            builder.push(&txn(Zxid::new(1, 1), b"same")).unwrap();
+            if let Some(salt) = salt {
+                builder.set_salt(salt);
+            }
+            close(&mut builder).header().chain
+        });
+        assert_ne!(salted, plain);
+        assert_eq!(next, plain);
     }
 
     #[test]

@@ -91,8 +91,8 @@ impl ReconfigArgs {
         let next = match (&self.members, &self.file) {
             (Some(members), _) => List::parse(members),
             (_, Some(file)) => {
-                let text = std::fs::read_to_string(file)
-                    .map_err(|error| CliError::Usage(format!("{}: {error}", file.display())))?;
+                let text = falconer_config::read(file)
+                    .map_err(|error| CliError::Usage(error.to_string()))?;
                 let lines: Vec<String> = java_properties(&text)
                     .iter()
                     .map(|(key, value)| format!("{key}={value}"))

@@ -142,13 +142,12 @@ impl Mirror {
             }
         };
         if !self.source_auth.is_empty() {
-            access.auth = self.source_auth.iter().map(|auth| auth.0.clone()).collect();
+            access.set_auth(self.source_auth.iter().map(|auth| auth.0.clone()).collect());
         }
-        Ok(ClientSettings {
-            server,
-            sasl: self.source_sasl.clone().or(access.sasl),
-            ..access
-        })
+        if let Some(login) = &self.source_sasl {
+            access.set_sasl(login.clone());
+        }
+        Ok(ClientSettings { server, ..access })
     }
 
     fn target(&self) -> &ServerPath {

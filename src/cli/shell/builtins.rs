@@ -90,7 +90,7 @@ impl ShellState {
                 let auth = format!("{scheme}:{credentials}");
                 self.with_session(|session| session.authenticate(&auth))?;
                 // Also use the credentials for later sessions.
-                self.access.auth.push(auth);
+                self.access.add_auth(&auth);
             }
             ShellBuiltin::Addwatch { path, mode } => self.with_session(|session| {
                 session

@@ -130,6 +130,9 @@ impl ControlHandler {
         findings
             .warnings
             .extend(scan::problems(lease.tree(), &self.config));
+        findings
+            .warnings
+            .extend(scan::quota_problem(lease.tree(), old, &self.config));
         let relayed = self.relay.sessions_on_leader();
         let relayed = lease
             .tree()

@@ -1,9 +1,11 @@
 //! Scans the old ensemble's data for whatever the new configuration cannot serve. This also reveals
 //! settings that ZooKeeper gets from its command line, which its zoo.cfg does not show.
 
+use super::old::OldEnsemble;
 use super::settings::{remedy, supports_scheme};
 use falconer_config::Settings;
 use falconer_core::acl::acl_bytes;
+use falconer_core::tree::QuotaValues;
 use falconer_core::tree::owner::NodeOwner;
 use falconer_runtime::ThreadPlacement;
 use falconer_runtime::resources::{ResourcePlan, SystemLimits};
@@ -93,6 +95,25 @@ pub(super) fn problems(tree: &ZkTree, new: &Settings) -> Vec<String> {
     problems.extend(session_problems(tree, new));
     problems.extend(acl_problems(tree, &acls, new));
     problems
+}
+
+/// Returns a warning if the new servers would begin to enforce a hard quota.
+pub(super) fn quota_problem(tree: &ZkTree, old: &OldEnsemble, new: &Settings) -> Option<String> {
+    if old.settings.is_on("enforceQuota") || !new.features.enforce_quota {
+        return None;
+    }
+    let subtree = tree.nodes().find_map(|(path, node)| {
+        let subtree = path
+            .strip_prefix("/zookeeper/quota/")?
+            .strip_suffix("/zookeeper_limits")?;
+        let limits = QuotaValues::parse(node.data.as_deref()?)?;
+        (limits.count_hard >= 0 || limits.bytes_hard >= 0).then_some(subtree)
+    })?;
+    Some(format!(
+        "/{subtree} has a hard quota, which the old servers ignore and the new ones would \
+         enforce: remove the hard limits, or {}",
+        remedy("enforceQuota", false)
+    ))
 }
 
 fn session_problems(tree: &ZkTree, new: &Settings) -> Vec<String> {

@@ -190,11 +190,11 @@ impl Comparison<'_> {
             replication.read_only_mode,
             "read-only clients would not be served without a quorum",
         );
-        self.same(
+        // The opposite difference matters only if the tree has a hard limit: see `scan`.
+        self.kept(
             "enforceQuota",
-            old.is_on("enforceQuota"),
             features.enforce_quota,
-            "writes above a hard quota would be treated differently",
+            "writes above a hard quota would be accepted",
         );
         self.warn_if(
             old.is_on("emulate353TTLNodes"),

@@ -11,6 +11,7 @@ use crate::config::properties::java_properties;
 use crate::config::{jaas, text_file};
 use crate::{Password, SaslLogin, TlsError, TlsSettings};
 use falconer_auth::tls::{KeyStore, skip_host_verification};
+use falconer_wire::shell;
 use rustls::ClientConfig;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{MapAccess, Unexpected, Visitor};
@@ -188,9 +189,10 @@ impl ClientSettings {
         } = toml::from_str(text).map_err(|error| usage(text_file::mistake(text, file, &error)))?;
         let has_secrets = !auth.is_empty() || tls.password.is_some() || sasl.password.is_some();
         if has_secrets && is_open(file) {
-            let shown = file.display();
             return Err(usage(format!(
-                "{shown} contains passwords and is accessible to all users; run `chmod o= {shown}`"
+                "{} contains passwords and is accessible to all users; run `chmod o= {}`",
+                file.display(),
+                shell::quote(file.display())
             )));
         }
         let here = |path: Option<PathBuf>| {

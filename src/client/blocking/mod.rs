@@ -6,6 +6,6 @@ pub mod dial;
 pub mod error;
 pub mod four_letters;
 pub mod login;
-#[cfg(feature = "clap")]
 pub mod saved_passwords;
+#[cfg(feature = "clap")]
 pub mod tls_options;

@@ -1,6 +1,7 @@
 """A hard quota that `setquota` has accepted is enforced."""
 
 import os
+import re
 import subprocess
 
 import pytest
@@ -35,3 +36,17 @@ def test_a_hard_limit_that_the_server_would_ignore_needs_force(make_server):
         assert client.get("/zookeeper/quota/app/zookeeper_limits")[0].endswith(b"byteHardLimit=5;countHardLimit=2")
         # As in ZooKeeper, whose configuration this server has.
         client.create("/app/b")
+
+
+def test_the_manuals_command_finds_exceeded_limits(make_server):
+    server = make_server().start()
+    quotas = {"/over nodes": ("-N", 1), "/over/bytes": ("-B", 1), "/full": ("-N", 2), "/soft": ("-n", 1)}
+    with connected(server.hosts) as client:
+        for path, limit in quotas.items():
+            client.create(f"{path}/child", b"data", makepath=True)
+            run("setquota", path, *limit, "--server", server.hosts, FALCONER_FORCE_QUOTA="true")
+    page = (servers.ROOT / "docs/operating/limit-clients.md").read_text()
+    command = re.search(r"    falconer find /zookeeper/quota.*?\n\n", page, re.DOTALL)[0]
+    variables = {"PATH": f"{servers.BINARY.parent}:{os.environ['PATH']}", "FALCONER_SERVER": server.hosts}
+    found = subprocess.check_output(["bash", "-o", "pipefail", "-c", command], env=variables, text=True)
+    assert sorted(found.splitlines()) == ["/over nodes", "/over/bytes"]

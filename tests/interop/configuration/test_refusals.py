@@ -1,7 +1,11 @@
 """Configurations that would lose a protection, or use up the stack or the memory, prevent startup."""
 
+import re
+import tomllib
+
 import pytest
 from command_line import connected, run
+from test_tls import FILES
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper runs the scripts")
 
@@ -23,12 +27,13 @@ def check(tmp_path):
         'JVMFLAGS="-Xmx1g `cat security.opts`"',
         'OPTS=$(cat security.opts); export SERVER_JVMFLAGS="$SERVER_JVMFLAGS ${OPTS}"',
         'SERVER_JVMFLAGS="-Dzookeeper.$(cat security.opts)"',
+        'SERVER_JVMFLAGS="@$(dirname "$0")/security.opts"',
         'if grep -q secure /etc/role; then SERVER_JVMFLAGS="$(cat security.opts)"; fi',
     ],
 )
 def test_a_word_that_could_be_any_option(check, script):
     error = check(script, 2)
-    assert "java.env:1: " in error and "could be any -D option" in error
+    assert "java.env:1: " in error and "any -D option" in error
 
 
 @pytest.mark.parametrize(
@@ -44,6 +49,37 @@ def test_other_output_of_commands_is_harmless(check, script):
     assert "[client]" in check(script, 0)
 
 
+@pytest.mark.parametrize("option", ["@", "-XX:VMOptionsFile="])
+def test_a_file_of_options_is_read(check, tmp_path, option):
+    script = f"SERVER_JVMFLAGS={option}$ZOOCFGDIR/jvm.options"
+    assert "jvm.options: cannot be read" in check(script, 2)
+    options = '-Xmx1g # -Dzookeeper.skipACL=yes\n-Dzookeeper.enforce.auth.enabled=true\n-Dzookeeper.enforce.auth.schemes="digest"\n'
+    (tmp_path / "jvm.options").write_text(options)
+    settings = tomllib.loads(check(script, 0))
+    assert (settings["auth"]["required"], settings["features"]["skip_acl"]) == (["digest"], False)
+
+
+@pytest.mark.parametrize(
+    "setting",
+    ["dynamicConfigFile", "java.security.auth.login.config", "ssl.keyStore.passwordPath", "ssl.keyStore.location"],
+)
+def test_an_endless_file_that_a_setting_names(tmp_path, setting):
+    tls = {"secureClientPort": 2281, "ssl.keyStore.location": FILES / "server.pem", "ssl.trustStore.location": FILES / "ca.pem"}
+    settings = {"dataDir": tmp_path, "clientPort": 2181, **tls, setting: "/dev/zero"}
+    (tmp_path / "zoo.cfg").write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
+    assert re.search("/dev/zero.* MiB", run("serve", tmp_path / "zoo.cfg", "--check", code=2))
+
+
+def test_an_endless_file_that_a_command_names(server):
+    for words in (
+        ("serve", "/dev/zero"),
+        ("serve", "--profile", "/dev/zero", "--check"),
+        ("ls", "/", "--client-config", "/dev/zero"),
+        ("reconfig", "--file", "/dev/zero", "--server", server.hosts),
+    ):
+        assert "limit of 16 MiB" in run(*words, code=2), words
+
+
 @pytest.mark.parametrize(
     "script, message",
     [
@@ -51,6 +87,7 @@ def test_other_output_of_commands_is_harmless(check, script):
         pytest.param("if true; then\n" * 100_000, "more than 64 levels", id="blocks"),
         pytest.param("A=a\n" + "A=$A$A\n" * 24, "exceed 4 MiB", id="doubling"),
         pytest.param("eval 'A=" + "${B:-" * 100_000 + "'", "more than 64 levels", id="eval"),
+        pytest.param(". /dev/zero", "limit of 16 MiB", id="endless"),
     ],
 )
 def test_limits_of_a_script(check, script, message):

@@ -89,3 +89,18 @@ def test_a_handler_that_fails_in_its_first_change_resumes_much_later(make_server
     run(*words, "sh", "-c", "exit 7", code=7)
     replace_a_password(server)
     assert run(*words, "cat") == "first"
+
+
+def test_the_first_position_does_not_follow_from_the_status(make_server):
+    """The first batch of a history has a fixed content, so its chain hash must include a secret."""
+    server = wait_until_ready(make_server(with_admin_port(SETTINGS)).start())
+    status = request(server, "GET", "/statusz").body.decode()
+    server.terminate()
+    starts = []
+    for file in server.data_dir.iterdir():
+        with file.open("rb") as content:
+            starts.append(content.read(1 << 16))
+    header = next(start[start.index(b"FBAT") :] for start in starts if b"FBAT" in start)
+    cluster, previous_chain, salt = (int.from_bytes(header[at : at + 16], "little") for at in (8, 64, 96))
+    assert f"{cluster:032x}" in status and previous_chain == 0
+    assert salt != 0 and f"{salt:032x}" not in status

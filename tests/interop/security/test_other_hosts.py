@@ -48,6 +48,8 @@ def test_an_anonymous_caller_reads_no_node(make_server):
         elif right in ("Probe", "Metrics", "Status", "Paths"):
             assert request(server, method, path + QUERY, source=REMOTE).status == request(server, method, path + QUERY).status, path
     assert request(server, "GET", "/api/node?path=/app", {"Authorization": "digest any:thing"}, source=REMOTE).status == 401
+    # This server has no SASL users.
+    assert request(server, "GET", "/api/feed?path=/app", {"Authorization": "sasl any:thing"}, source=REMOTE).status == 401
     assert request(server, "GET", "/api/node?path=/app").status == 200
 
 

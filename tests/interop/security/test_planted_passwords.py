@@ -10,7 +10,7 @@ import wire
 from admin_client import request, token, wait_for_audit, wait_until_ready, with_admin_port
 from command_line import connected, run
 from guard_tables import QUERY, ROUTES
-from kazoo.security import make_digest_acl_credential
+from kazoo.security import CREATOR_ALL_ACL, READ_ACL_UNSAFE, make_digest_acl_credential
 from test_tls import tls_settings
 
 pytestmark = pytest.mark.falconer_only("about Falconer's output")
@@ -46,9 +46,13 @@ def test_a_server_shows_no_password(make_server, tmp_path):
             shown[header, path] = request(server, "GET", path, {"Authorization": header}).body.decode()
 
     with connected(server.hosts) as client:
-        client.add_auth("digest", f"ann:{PLANTED}")
+        # Monitoring shows only the first identity.
         client.add_auth("digest", f"{PLANTED}-without-a-user")
-        client.create("/mine", ephemeral=True)
+        client.add_auth("digest", f"ann:{PLANTED}")
+        client.create("/mine", acl=[*CREATOR_ALL_ACL, *READ_ACL_UNSAFE], ephemeral=True)
+        shown["getacl"] = run("getacl", "/mine", "--server", server.hosts)
+        shown["node"] = request(server, "GET", "/api/node?path=/mine").body.decode()
+        shown["history"] = run("history", "/mine", "--server", server.hosts, "--auth", f"digest:super:{PLANTED}-super")
         client.get("/mine", watch=lambda _: None)
         wait_for_audit(tmp_path / "audit.log", operation="create", znode="/mine")
         for method, path, right in ROUTES:
@@ -57,7 +61,7 @@ def test_a_server_shows_no_password(make_server, tmp_path):
         shown |= {word: servers.four_letters(server.port, word) for word in WORDS}
     shown |= {"log": server.log(), "audit": (tmp_path / "audit.log").read_text()}
 
-    assert "ann" in shown["audit"]
+    assert "ann" in shown["audit"] and "(hidden)" in shown["/api/sessions"]
     secrets = (PLANTED, super_digest.split(":")[1])
     assert [place for place, text in shown.items() if any(secret in text for secret in secrets)] == []
 

@@ -1,5 +1,6 @@
 """The passwords of a client configuration file go only to the hosts that it names."""
 
+import os
 import subprocess
 
 import pytest
@@ -32,12 +33,12 @@ def server(make_server, tmp_path):
 
 @pytest.fixture
 def falconer(tmp_path):
-    def run(*words, names="server = '127.0.0.1:1'", stdin=""):
+    def run(*words, names="server = '127.0.0.1:1'", stdin="", **variables):
         file = tmp_path / "client.toml"
         file.write_text(f"{names}\nauth = ['digest:super:pw']\nsasl.user = 'bob'\nsasl.password = 'pw'\n")
         file.chmod(0o600)
         command = [servers.BINARY, *map(str, words), "--client-config", file]
-        return subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=30, check=False)
+        return subprocess.run(command, input=stdin, env=os.environ | variables, capture_output=True, text=True, timeout=30, check=False)
 
     return run
 
@@ -58,6 +59,24 @@ def test_another_host_gets_no_saved_password(server, falconer):
         falconer("shell", "--server", server.hosts, stdin=f"connect {other}\nget /private\n"),
     ):
         assert done.returncode != 0 and done.stderr.count(NOTICE) == 1, done
+
+
+def test_only_an_admin_port_that_the_user_names_gets_a_saved_password(server, falconer, tmp_path):
+    # Without a password, the commands would use the token in the data directory.
+    token = tmp_path / "token"
+    token.write_text("0" * 64)
+    other = ("--server", f"{OTHER}:{server.port}")
+    for command in (["history", "/private"], ["backup", tmp_path / "backup"]):
+        done = falconer(*command, *other, FALCONER_TOKEN_FILE=token)
+        assert done.returncode != 0 and done.stderr.count(NOTICE) == 1, done
+
+    for options in (
+        ("--server", server.hosts),
+        ("--http", f"http://{OTHER}:{server.settings['admin.serverPort']}"),
+        (*other, "--auth", "digest:super:pw"),
+    ):
+        done = falconer("history", "/private", *options, FALCONER_TOKEN_FILE=token)
+        assert done.returncode == 0 and "/private" in done.stdout and NOTICE not in done.stderr, done
 
 
 def test_the_load_generator_withholds_a_saved_password(server, falconer, tmp_path):

@@ -5,6 +5,9 @@
 {{- /* `helm upgrade --reuse-values` omits the values that the previous chart lacked. */}}
 {{- $backup := .Values.backup }}
 {{- $upload := $backup.upload | default dict }}
+{{- if regexMatch "(?i)(pass|password|secret|key|key_pem|token|sas_url)=" ($upload.remote | default "") }}
+{{- fail "backup.upload.remote contains a credential, which the pod's spec would show; put it into the Secret backup.upload.secretName as a variable of rclone, such as RCLONE_S3_SECRET_ACCESS_KEY" }}
+{{- end }}
 {{- $name := printf "%s-backup" (include "falconer.name" .) }}
 {{- $selector := merge (dict "app.kubernetes.io/component" "backup") (include "falconer.releaseLabels" . | fromYaml) }}
 apiVersion: v1

@@ -112,6 +112,9 @@ impl Proposals {
         );
         self.chain = zab.appended().chain;
         self.push(first, zab);
+        // Everything else in a history's first batch is public. Anybody could compute its feed
+        // position, which gives access to old changes. No client learns the disk id.
+        self.open.set_salt(zab.disk_id());
         self.close(zab);
     }
 

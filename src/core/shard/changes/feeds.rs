@@ -152,7 +152,7 @@ impl Readers {
             cursor,
             ahead: None,
             age_limit: age_limit(cx, &conn.ids, params.start),
-            lacks_position: matches!(params.start, FeedStart::Now | FeedStart::Zxid(_)),
+            lacks_position: params.start == FeedStart::Now || is_bare_zxid(params.start),
             credit_bytes: if params.credit_bytes == 0 {
                 i64::MAX
             } else {
@@ -306,17 +306,21 @@ pub(crate) fn has_feed_position(cx: &ShardContext, frame: &[u8]) -> bool {
     matches!(start, Some(FeedStart::Position(at)) if at.cluster == cx.history.tip().cluster && at.zxid <= cx.state.applied())
 }
 
-/// Returns the limit for a consumer that may not read old changes from `start`.
-fn age_limit(cx: &ShardContext, ids: &Identities, start: FeedStart) -> Option<AgeLimit> {
-    let is_bare = match start {
+/// Whether anybody could have named `start`, although it may be far in the past.
+fn is_bare_zxid(start: FeedStart) -> bool {
+    match start {
         FeedStart::Now | FeedStart::Snapshot => false,
         FeedStart::Zxid(_) => true,
         FeedStart::Position(position) => position.is_guessable(),
-    };
+    }
+}
+
+/// Returns the limit for a consumer that may not read old changes from `start`.
+fn age_limit(cx: &ShardContext, ids: &Identities, start: FeedStart) -> Option<AgeLimit> {
     let root = cx.state.find(path::ROOT).expect("the root always exists");
     let is_operator = ids.have(OPERATOR) || is_owner(cx.state.acl(root.acl_id()), ids);
     let hub = cx.history.hub();
-    if !is_bare || is_operator || hub.is_history_open() {
+    if !is_bare_zxid(start) || is_operator || hub.is_history_open() {
         return None;
     }
     let age_ms_max = i64::from(cx.config.session_timeout_ms_max);
