@@ -3,13 +3,14 @@
 
 use crate::jute::{write_i32, write_string};
 use crate::request::AclList;
+use std::sync::Arc;
 
 /// Permission letters and their bits, in ZooKeeper's order.
 const PERMISSIONS: [(char, u32); 5] = [('c', 4), ('d', 8), ('r', 1), ('w', 2), ('a', 16)];
 
-/// An ACL in wire format.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct EncodedAcl(Vec<u8>);
+/// An ACL in wire format. Clones share their bytes.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct EncodedAcl(Arc<[u8]>);
 
 impl EncodedAcl {
     pub fn of(list: &AclList<'_>) -> EncodedAcl {
@@ -28,7 +29,7 @@ impl EncodedAcl {
             write_string(&mut bytes, scheme);
             write_string(&mut bytes, id);
         }
-        EncodedAcl(bytes)
+        EncodedAcl(bytes.into())
     }
 
     pub fn list(&self) -> AclList<'_> {

@@ -7,11 +7,12 @@
 use crate::connection::ClientConnection;
 use crate::error::CliError;
 use crate::output::{CommandOutput, counted};
-use crate::path::{child, join};
+use crate::path::child;
+use crate::subtree::transfer::diff::{DiffOptions, SubtreeDiff};
 use crate::subtree::transfer::plan::{ChangeCounts, ChangePlan, RejectedChange};
 use crate::subtree::transfer::sequence::{CounterAdvance, CounterOptions, counter, parent, suffix};
-use crate::subtree::transfer::{NodeParts, Subtree, SubtreeEntry, reports_types, stats};
-use crate::subtree::walk::SYSTEM;
+use crate::subtree::transfer::{NodeParts, SubtreeEntry, read_subtree, reports_types, stats};
+use crate::subtree::walk::{SYSTEM, walk_order};
 use crate::terminal::ensemble_prompt::confirm_on;
 use crate::terminal::progress::NodeProgress;
 use clap::Args;
@@ -21,7 +22,7 @@ use falconer_runtime::logging::stderr_line;
 use falconer_wire::acl_text::EncodedAcl;
 use falconer_wire::code::Code;
 use serde::Serialize;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::iter;
 
 const NAMED_DELETIONS_MAX: usize = 5;
 
@@ -53,15 +54,6 @@ struct SubtreeSummary<'a> {
     tally: ChangeCounts,
 }
 
-/// The subtree on the server.
-struct LiveSubtree {
-    nodes: BTreeMap<String, SubtreeEntry>,
-    /// Each ephemeral node and each of its ancestors, with the path of that ephemeral node.
-    pinned: HashMap<String, String>,
-    /// False if the server does not report node types.
-    has_types: bool,
-}
-
 /// Makes the subtree at `root` equal to the one in `past`, and restores its missing ancestors.
 pub(super) fn run(
     connection: &mut ClientConnection,
@@ -73,8 +65,8 @@ pub(super) fn run(
     let top = past.find(&connection.full_path(root)).ok_or_else(|| {
         CliError::Failed(format!(
             "{root} does not exist in the backup at that point. To undo its deletion, use --before \
-             with the first zxid that `falconer history` shows for it, and --only-missing to keep \
-             what was written since"
+             with the zxid of the first delete that `falconer history` shows, and --only-missing \
+             to keep what was written since"
         ))
     })?;
     if must_change_above_chroot(connection, past)? {
@@ -89,18 +81,13 @@ pub(super) fn run(
         whole_tree.close();
         return done;
     }
-    let wanted = gather(past, top, root);
-    if wanted.is_empty() {
+    if !is_restorable(&top) {
         return Err(CliError::Failed(format!(
             "cannot restore {root}: it is ephemeral in the backup, or reserved for the server"
         )));
     }
-    let live = LiveSubtree::read(connection, root)?;
-    let (mut plan, mut counter_gaps) = if options.only_missing {
-        find_missing(wanted, &live)
-    } else {
-        compare(wanted, live)?
-    };
+    let wanted = entries_of(past, top, root);
+    let (mut plan, mut counter_gaps) = compare(connection, wanted, root, options.only_missing)?;
     let ancestors = AncestorChanges::read(connection, past, root)?;
     plan.create.splice(0..0, ancestors.missing);
     counter_gaps.extend(ancestors.counter_gaps);
@@ -133,21 +120,60 @@ pub(super) fn run(
     failure.map_or_else(|| out.result(&record, summary), Err)
 }
 
-/// Returns the non-ephemeral nodes at and below `top`, by path.
-fn gather(past: &TreeView, top: NodeRef<'_>, root: &str) -> BTreeMap<String, SubtreeEntry> {
-    let mut found = BTreeMap::new();
-    let mut waiting = vec![(root.to_owned(), top)];
-    while let Some((path, node)) = waiting.pop() {
-        if node.path() == SYSTEM || NodeOwner::of(node.owner()).is_session() {
-            continue;
+fn is_restorable(node: &NodeRef<'_>) -> bool {
+    node.path() != SYSTEM && !NodeOwner::of(node.owner()).is_session()
+}
+
+/// Yields `top`, whose path is `root`, and its restorable descendants in walk order.
+fn entries_of<'t>(
+    past: &'t TreeView,
+    top: NodeRef<'t>,
+    root: &str,
+) -> impl Iterator<Item = SubtreeEntry> + use<'t> {
+    let mut entered = vec![(root.to_owned(), top.child_nodes())];
+    let descendants = iter::from_fn(move || {
+        loop {
+            let (parent, children) = entered.last_mut()?;
+            let Some(node) = children.find(is_restorable) else {
+                entered.pop();
+                continue;
+            };
+            let path = child(parent, node.name());
+            entered.push((path.clone(), node.child_nodes()));
+            return Some(entry_of(past, node, path));
         }
-        waiting.extend(
-            node.child_nodes()
-                .map(|node| (child(&path, node.name()), node)),
-        );
-        found.insert(path.clone(), entry_of(past, node, path));
+    });
+    iter::once(entry_of(past, top, root.into())).chain(descendants)
+}
+
+/// Returns the changes that turn the live subtree into `wanted`, and the sequence counters of
+/// existing nodes that are behind.
+fn compare(
+    connection: &mut ClientConnection,
+    wanted: impl Iterator<Item = SubtreeEntry>,
+    root: &str,
+    only_missing: bool,
+) -> Result<(ChangePlan, Vec<CounterAdvance>), CliError> {
+    let has_types = reports_types(connection)?;
+    let options = DiffOptions {
+        only_missing,
+        has_types,
+    };
+    let parts = NodeParts {
+        acl: true,
+        is_acl_optional: false,
+        types: has_types,
+    };
+    let mut diff = SubtreeDiff::new(wanted, options);
+    let read = read_subtree(connection, root, true, parts, |live| {
+        diff.on_live_node(live)
+    });
+    match read {
+        // Only a missing root is an error of a walk.
+        Err(error) if error.is(Code::NO_NODE) => {}
+        read => read?,
     }
-    found
+    diff.finish()
 }
 
 fn entry_of(past: &TreeView, node: NodeRef<'_>, path: String) -> SubtreeEntry {
@@ -236,12 +262,7 @@ impl AncestorChanges {
                         .extend(CounterAdvance::toward(&entry, live));
                 }
                 Some(_) => {}
-                None => {
-                    changes
-                        .counter_gaps
-                        .extend(CounterAdvance::toward(&entry, 0));
-                    changes.missing.insert(0, entry);
-                }
+                None => changes.missing.insert(0, entry),
             }
             below = path;
         }
@@ -249,156 +270,14 @@ impl AncestorChanges {
     }
 }
 
-impl LiveSubtree {
-    /// The result is empty if `root` does not exist.
-    fn read(connection: &mut ClientConnection, root: &str) -> Result<LiveSubtree, CliError> {
-        let mut subtree = Subtree::default();
-        let has_types = reports_types(connection)?;
-        match subtree.read(
-            connection,
-            root,
-            true,
-            NodeParts {
-                acl: true,
-                is_acl_optional: false,
-                types: has_types,
-            },
-        ) {
-            Err(error) if error.is(Code::NO_NODE) && subtree.entries.is_empty() => {}
-            read => read?,
-        }
-        let entries = subtree.entries.into_iter().map(|entry| SubtreeEntry {
-            path: join(root, &entry.path),
-            ..entry
-        });
-        let ephemerals = subtree.ephemerals.iter().map(|path| join(root, path));
-        Ok(LiveSubtree::new(entries, ephemerals, has_types))
-    }
-
-    fn new(
-        entries: impl Iterator<Item = SubtreeEntry>,
-        ephemerals: impl Iterator<Item = String>,
-        has_types: bool,
-    ) -> LiveSubtree {
-        let mut pinned = HashMap::new();
-        for ephemeral in ephemerals {
-            let ancestors = std::iter::successors(Some(ephemeral.as_str()), |path| parent(path));
-            pinned.extend(ancestors.map(|path| (path.to_owned(), ephemeral.clone())));
-        }
-        LiveSubtree {
-            nodes: entries.map(|entry| (entry.path.clone(), entry)).collect(),
-            pinned,
-            has_types,
-        }
-    }
-}
-
-/// Returns the changes that turn `live` into `wanted`, and the sequence counters that are behind.
-/// Reports what it has to leave as it is.
-fn compare(
-    wanted: BTreeMap<String, SubtreeEntry>,
-    mut live: LiveSubtree,
-) -> Result<(ChangePlan, Vec<CounterAdvance>), CliError> {
-    let mut plan = ChangePlan::default();
-    let mut counter_gaps = Vec::new();
-    let mut replaced = HashSet::new();
-    let mut unknown_types = 0;
-    for (path, entry) in wanted {
-        let current = live.nodes.remove(&path);
-        // The type of a node is immutable, so the node and its descendants are recreated.
-        let is_replaced = |current: &SubtreeEntry| {
-            (live.has_types && current.owner != entry.owner)
-                || parent(&path).is_some_and(|parent| replaced.contains(parent))
-        };
-        match current {
-            Some(current) if !is_replaced(&current) => {
-                unknown_types += usize::from(!live.has_types && entry.owner != NodeOwner::None);
-                counter_gaps.extend(CounterAdvance::toward(
-                    &entry,
-                    current.next_sequence.unwrap_or(0),
-                ));
-                if current.data != entry.data {
-                    plan.set.push(SubtreeEntry {
-                        data: entry.data,
-                        version: current.version,
-                        ..SubtreeEntry::at(path.clone())
-                    });
-                }
-                if current.acl != entry.acl {
-                    plan.protect.push(SubtreeEntry {
-                        acl: entry.acl,
-                        aversion: current.aversion,
-                        ..SubtreeEntry::at(path)
-                    });
-                }
-            }
-            current => {
-                if let Some(ephemeral) = live.pinned.get(&path) {
-                    let why = format!(
-                        "its type differs from that in the backup, and recreating it would delete \
-                         the ephemeral node {ephemeral}"
-                    );
-                    return Err(CliError::Failed(format!(
-                        "cannot restore {path}: {why}; nothing was changed"
-                    )));
-                }
-                counter_gaps.extend(CounterAdvance::toward(&entry, 0));
-                replaced.extend(current.is_some().then_some(path));
-                plan.delete.extend(current);
-                plan.create.push(entry);
-            }
-        }
-    }
-    for (path, entry) in live.nodes {
-        match live.pinned.get(&path) {
-            Some(ephemeral) => stderr_line!(
-                "keeping {path}, which is not in the backup, because of the ephemeral node \
-                 {ephemeral}"
-            ),
-            None => plan.delete.push(entry),
-        }
-    }
-    if unknown_types > 0 {
-        stderr_line!(
-            "the server does not report node types: {unknown_types} existing nodes are assumed to \
-             still be containers or TTL nodes"
-        );
-    }
-    plan.delete.sort_by(|a, b| b.path.cmp(&a.path));
-    Ok((plan, counter_gaps))
-}
-
-/// Returns the creates of the nodes that `live` lacks, and the sequence counters that are behind.
-fn find_missing(
-    wanted: BTreeMap<String, SubtreeEntry>,
-    live: &LiveSubtree,
-) -> (ChangePlan, Vec<CounterAdvance>) {
-    let mut plan = ChangePlan::default();
-    let mut counter_gaps = Vec::new();
-    let mut occupied = HashSet::new();
-    for (path, entry) in wanted {
-        if let Some(current) = live.nodes.get(&path) {
-            // A counter that is behind would issue the name of a restored child again.
-            let counter = current.next_sequence.unwrap_or(0);
-            counter_gaps.extend(CounterAdvance::toward(&entry, counter));
-        } else if live.pinned.contains_key(&path) {
-            stderr_line!("skipping {path} and its descendants: it is now an ephemeral node");
-            occupied.insert(path);
-        } else if parent(&path).is_some_and(|parent| occupied.contains(parent)) {
-            occupied.insert(path);
-        } else {
-            counter_gaps.extend(CounterAdvance::toward(&entry, 0));
-            plan.create.push(entry);
-        }
-    }
-    (plan, counter_gaps)
-}
-
 /// Names the nodes that the plan deletes for good, which the backup cannot bring back.
 fn report_deletions(plan: &ChangePlan) {
-    let recreated: HashSet<&str> = plan.create.iter().map(|entry| &*entry.path).collect();
+    let is_recreated = |path: &str| {
+        let order = |entry: &SubtreeEntry| walk_order(&entry.path, path);
+        plan.create.binary_search_by(order).is_ok()
+    };
     let deleted = plan.delete.iter().rev().map(|entry| &*entry.path);
-    let lost: Vec<&str> = deleted.filter(|path| !recreated.contains(path)).collect();
+    let lost: Vec<&str> = deleted.filter(|path| !is_recreated(path)).collect();
     if lost.is_empty() {
         return;
     }
@@ -426,94 +305,4 @@ fn explain(rejected: &RejectedChange, changed: u64) -> CliError {
     } else {
         format!("{}; {outcome}", rejected.error())
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Each node is a path and its data. The data "container" also makes it a container.
-    fn entries(nodes: &[(&str, &str)]) -> impl Iterator<Item = SubtreeEntry> {
-        nodes.iter().map(|&(path, data)| {
-            let owner = if data == "container" {
-                NodeOwner::Container
-            } else {
-                NodeOwner::None
-            };
-            SubtreeEntry {
-                data: Some(data.into()),
-                owner,
-                version: 3,
-                ..SubtreeEntry::at(path.into())
-            }
-        })
-    }
-
-    /// Returns the deleted, created and set paths.
-    fn plan(
-        wanted: &[(&str, &str)],
-        live: &[(&str, &str)],
-        ephemerals: &[&str],
-    ) -> Result<[String; 3], CliError> {
-        let live = LiveSubtree::new(
-            entries(live),
-            ephemerals.iter().map(|path| path.to_string()),
-            true,
-        );
-        let (plan, _) = compare(
-            entries(wanted)
-                .map(|entry| (entry.path.clone(), entry))
-                .collect(),
-            live,
-        )?;
-        assert!(
-            plan.set
-                .iter()
-                .chain(&plan.delete)
-                .all(|entry| entry.version == 3)
-        );
-        Ok([plan.delete, plan.create, plan.set].map(|part| {
-            part.into_iter()
-                .map(|entry| entry.path)
-                .collect::<Vec<_>>()
-                .join(" ")
-        }))
-    }
-
-    #[test]
-    fn only_what_differs_is_changed() {
-        let wanted = [
-            ("/a", "container"),
-            ("/a/new", ""),
-            ("/a/other", "x"),
-            ("/a/same", "x"),
-        ];
-        let live = [
-            ("/a", "container"),
-            ("/a/old", ""),
-            ("/a/old/x", ""),
-            ("/a/other", "y"),
-            ("/a/same", "x"),
-        ];
-        assert_eq!(
-            plan(&wanted, &live, &[]).unwrap(),
-            ["/a/old/x /a/old", "/a/new", "/a/other"]
-        );
-        assert_eq!(
-            plan(&wanted, &live, &["/a/old/lock"]).unwrap(),
-            ["/a/old/x", "/a/new", "/a/other"]
-        );
-        assert!(plan(&wanted, &live, &["/a/new"]).is_err());
-    }
-
-    #[test]
-    fn a_node_of_another_type_is_recreated_with_its_descendants() {
-        let wanted = [("/a", "container"), ("/a-b", ""), ("/a/b", "")];
-        let live = [("/a", ""), ("/a-b", ""), ("/a/b", "")];
-        assert_eq!(
-            plan(&wanted, &live, &[]).unwrap(),
-            ["/a/b /a", "/a /a/b", ""]
-        );
-        assert!(plan(&wanted, &live, &["/a/b/lock"]).is_err());
-    }
 }

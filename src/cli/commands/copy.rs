@@ -144,8 +144,8 @@ fn read_source(
             "cannot copy ephemeral node {root}"
         )));
     }
-    if !subtree.ephemerals.is_empty() {
-        stderr_line!("skipped {} ephemeral nodes", subtree.ephemerals.len());
+    if subtree.ephemeral_count > 0 {
+        stderr_line!("skipped {} ephemeral nodes", subtree.ephemeral_count);
     }
     if !types {
         warn_about_types();

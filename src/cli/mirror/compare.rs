@@ -8,6 +8,7 @@ use crate::path::{ROOT, below};
 use crate::subtree::transfer::SubtreeEntry;
 use crate::subtree::transfer::plan::ChangePlan;
 use crate::subtree::transfer::sequence::counter;
+use crate::subtree::walk::walk_order;
 use falconer_core::tree::owner::NodeOwner;
 use falconer_wire::record::Stat;
 use std::cmp::Ordering;
@@ -200,7 +201,7 @@ pub(super) fn side_by_side<E>(
     std::iter::from_fn(move || {
         let order = match (source.peek(), target.peek()) {
             (None, None) => return None,
-            (Some(Ok((a, _))), Some(Ok((b, _)))) => a.split('/').cmp(b.split('/')),
+            (Some(Ok((a, _))), Some(Ok((b, _)))) => walk_order(a, b),
             (None, _) | (Some(Ok(_)), Some(Err(_))) => Ordering::Greater,
             _ => Ordering::Less,
         };
@@ -387,7 +388,7 @@ mod tests {
 
         fn list(&self) -> Vec<Result<ListedNode, Infallible>> {
             let mut paths: Vec<&String> = self.nodes.keys().collect();
-            paths.sort_by(|a, b| a.split('/').cmp(b.split('/')));
+            paths.sort_by(|a, b| walk_order(a, b));
             paths
                 .into_iter()
                 .map(|path| Ok((path.clone(), self.nodes[path].1)))
@@ -399,7 +400,7 @@ mod tests {
             let owner = NodeOwner::of(stat.ephemeral_owner);
             Some((
                 SubtreeEntry {
-                    data: Some(data.clone()),
+                    data: Some(data[..].into()),
                     owner,
                     ..SubtreeEntry::at(path.into())
                 },
@@ -553,7 +554,7 @@ mod tests {
 
     fn node(data: &str, mzxid: i64) -> Option<MirroredNode> {
         let entry = SubtreeEntry {
-            data: Some(data.into()),
+            data: Some(data.as_bytes().into()),
             ..SubtreeEntry::at("/a".into())
         };
         Some((

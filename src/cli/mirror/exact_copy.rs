@@ -207,7 +207,7 @@ impl ExactCopy {
                 .unwrap_or_else(|| counter(&stat));
             let node = CopiedNode {
                 stat,
-                data: entry.data.map(Into::into),
+                data: entry.data,
                 acl,
                 owner: entry.owner,
                 counter,

@@ -12,6 +12,7 @@ use super::records::{self, MIRRORS, MirrorOrigin, SeenNode};
 use super::report::{MirrorReport, MirrorState};
 use crate::error::CliError;
 use crate::path::{self, ROOT, below, join};
+use crate::storage::private_files::is_ignored;
 use crate::subtree::continuity::NodeStamp;
 use crate::subtree::parents::{AnonymousWriter, NewParents};
 use crate::subtree::transfer::acl_changes::AclReport;
@@ -75,7 +76,6 @@ pub(super) struct MirrorTask<'a> {
     source_root: Option<SeenNode>,
     /// `--overwrite` covers the source that the operator saw, not one that loses its data later.
     may_change_source: bool,
-    is_source_checked: bool,
 }
 
 impl<'a> MirrorTask<'a> {
@@ -119,7 +119,9 @@ impl<'a> MirrorTask<'a> {
             }
         }
         let limiter = MirrorRateLimiter::new(arguments.rate);
-        for signal in [SIGHUP, SIGINT, SIGTERM] {
+        // `nohup` ignores SIGHUP, and a handler would undo that.
+        let hangup = (!is_ignored(SIGHUP)).then_some(SIGHUP);
+        for signal in [SIGINT, SIGTERM].into_iter().chain(hangup) {
             flag::register_usize(signal, limiter.signal.clone(), signal as usize)?;
         }
         let ledger = MirrorLedger::new(arguments.overwrite);
@@ -143,7 +145,6 @@ impl<'a> MirrorTask<'a> {
             rejections: 0,
             source_root: None,
             may_change_source: arguments.overwrite,
-            is_source_checked: false,
         })
     }
 
@@ -204,8 +205,8 @@ impl<'a> MirrorTask<'a> {
     /// Locks the target and makes it equal to the source. Sets the watches before comparing, so
     /// that no change is missed.
     fn begin(&mut self) -> Result<(), CliError> {
-        self.check_source_once()?;
         let top = self.target.server_path();
+        self.check_new_source(&top)?;
         records::lock(&mut self.target.connection, &top, &self.limiter)?;
         self.source.watch()?;
         self.target.watch()?;
@@ -248,9 +249,14 @@ impl<'a> MirrorTask<'a> {
         )
     }
 
-    /// Searches the source for ClickHouse's nodes before the first write, which is the lock.
-    fn check_source_once(&mut self) -> Result<(), CliError> {
-        if self.is_source_checked || self.arguments.reset_versions {
+    /// Searches a new source for ClickHouse's nodes before the first write, which is the lock. A
+    /// mirror that continues a copy leaves that to its comparison, which saves a listing.
+    fn check_new_source(&mut self, target_top: &str) -> Result<(), CliError> {
+        if !refuses_clickhouse(self.arguments) {
+            return Ok(());
+        }
+        let copied = records::read(&mut self.target.connection, target_top)?;
+        if copied.is_some_and(|(copied, _)| copied.source == self.source.name) {
             return Ok(());
         }
         self.source.sync()?;
@@ -260,7 +266,6 @@ impl<'a> MirrorTask<'a> {
             keeper::check_not_clickhouse(&join(&top, &path))?;
             self.limiter.spend(1)?;
         }
-        self.is_source_checked = true;
         Ok(())
     }
 
@@ -499,6 +504,7 @@ impl<'a> MirrorTask<'a> {
     /// Lists both subtrees and compares the listings.
     fn list(&mut self) -> Result<ListingDiff, CliError> {
         let is_root = self.target.server_path() == ROOT;
+        let source_top = self.source.server_path();
         let MirrorTask {
             arguments,
             source,
@@ -523,6 +529,9 @@ impl<'a> MirrorTask<'a> {
                     "cannot mirror ephemeral node {}",
                     arguments.source.path
                 )));
+            }
+            if source.is_some() && refuses_clickhouse(arguments) {
+                keeper::check_not_clickhouse(&join(&source_top, &path))?;
             }
             limiter.spend(1)?;
             let is_root = is_root && path == ROOT;
@@ -571,7 +580,7 @@ impl<'a> MirrorTask<'a> {
                 return Err(self.arguments.no_source());
             }
             // ClickHouse may create its first replicated table while the mirror runs.
-            if source.is_some() && !self.arguments.reset_versions && !self.arguments.dry_run {
+            if source.is_some() && refuses_clickhouse(self.arguments) {
                 keeper::check_not_clickhouse(&join(&self.source.server_path(), path))?;
             }
             match self.ledger.plan(
@@ -831,6 +840,10 @@ impl<'a> MirrorTask<'a> {
             std::thread::sleep(RECONNECT_PAUSE);
         }
     }
+}
+
+fn refuses_clickhouse(arguments: &Mirror) -> bool {
+    !arguments.reset_versions && !arguments.dry_run
 }
 
 fn surplus(target: &MirrorEndpoint, diff: &ListingDiff) -> Vec<SubtreeEntry> {

@@ -76,6 +76,25 @@ pub(super) fn intersection(one: &AclList<'_>, other: &AclList<'_>) -> EncodedAcl
     EncodedAcl::write(&entries)
 }
 
+/// Keeps one copy of each ACL, because a large tree has few distinct ones.
+#[derive(Default)]
+pub(crate) struct AclPool(HashSet<EncodedAcl>);
+
+impl AclPool {
+    /// Replaces `acl` with the pool's copy. Returns false if the pool had none yet.
+    pub(crate) fn share(&mut self, acl: &mut Option<EncodedAcl>) -> bool {
+        let Some(acl) = acl else {
+            return true;
+        };
+        if let Some(shared) = self.0.get(acl) {
+            *acl = shared.clone();
+            return true;
+        }
+        self.0.insert(acl.clone());
+        false
+    }
+}
+
 /// The permissions of each id in an ACL.
 struct Grants<'a>(BTreeMap<Grantee<'a>, u32>);
 

@@ -155,7 +155,7 @@ fn entry(txn: &ArchivedTxn<'_>) -> Option<SubtreeEntry> {
             .collect();
         EncodedAcl::write(&entries)
     });
-    let data = data.as_ref().map(|data| data.to_vec());
+    let data = data.as_ref().map(|data| data[..].into());
     let owner = NodeOwner::of(owner.to_native());
     let next_sequence = parent_creates.to_native().checked_sub(1);
     Some(SubtreeEntry {
@@ -191,7 +191,7 @@ mod tests {
             writer.add(&entry, &mut bytes).unwrap();
         }
         for number in 0..large {
-            let data = Some(vec![number as u8; BATCH_BYTES_POOLED]);
+            let data = Some(vec![number as u8; BATCH_BYTES_POOLED].into());
             let entry = SubtreeEntry {
                 data,
                 ..SubtreeEntry::at(format!("/b/{number}"))

@@ -17,10 +17,16 @@ use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::record::Stat;
 use falconer_wire::request::Request;
 use falconer_wire::response::Response;
+use std::cmp::Ordering;
 use std::collections::{HashMap, VecDeque};
 
 /// Root of the server's reserved subtree.
 pub(crate) const SYSTEM: &str = "/zookeeper";
+
+/// Compares two paths by the order in which a walk visits them.
+pub(crate) fn walk_order(one: &str, other: &str) -> Ordering {
+    one.split('/').cmp(other.split('/'))
+}
 
 /// A visited node, with its `Stat` at the time it was listed.
 pub(crate) struct WalkedNode {
@@ -61,7 +67,7 @@ struct Siblings {
     parent: String,
     depth: usize,
     listed: VecDeque<ListedNode>,
-    unlisted: VecDeque<String>,
+    unlisted: VecDeque<Box<str>>,
 }
 
 /// State of one traversal.
@@ -313,7 +319,7 @@ impl SubtreeWalk {
         &mut self,
         connection: &ClientConnection,
         parent: &KnownNode,
-        mut names: Vec<String>,
+        mut names: Vec<Box<str>>,
     ) -> Option<SiblingsId> {
         if !self.without.is_empty() {
             let full_path = connection.full_path(&parent.path);
@@ -342,7 +348,7 @@ fn decode_listing(
     path: &str,
     listing: OwnedReply,
     typed: Option<OwnedReply>,
-) -> Result<(Vec<String>, Stat), CliError> {
+) -> Result<(Vec<Box<str>>, Stat), CliError> {
     let listing = listing.checked(path)?;
     let (names, mut stat) = listing.reply().children_and_stat()?;
     if let Some(typed) = typed

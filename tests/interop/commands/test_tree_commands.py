@@ -1,15 +1,16 @@
-"""Commands on whole trees: their round trips, and their exit codes after a signal or a closed pipe."""
+"""Commands on whole trees: their round trips and memory, and their exit codes after a signal or a closed pipe."""
 
 import json
 import os
 import random
 import signal
 import subprocess
+import sys
 
 import pytest
 import servers
 import wire
-from copies import SETTINGS, falconer
+from copies import SETTINGS, falconer, start, with_admin_port
 from lockstep_proxy import LockstepProxy
 from sessions import end, kazoo_client
 
@@ -51,7 +52,7 @@ SHAPES = {
 def through_proxy(server, round_trips_max, *words):
     with LockstepProxy(server.port) as proxy:
         output = falconer(*words, "--server", proxy.hosts, "--timeout", "60").stdout.decode()
-    print("RT", words[0], proxy.round_trips)
+    print(f"{words[0]}: {proxy.round_trips} round trips")
     # ZooKeeper throttles above a thousand outstanding requests.
     assert proxy.round_trips <= round_trips_max and proxy.largest_batch < 1000
     return output.splitlines()
@@ -79,6 +80,52 @@ def test_a_mirror_needs_few_round_trips_whatever_the_shape(make_server, shape):
     assert f"equal: {len(paths)} nodes" in through_proxy(server, 1000, "mirror", "/tree", "/copy", "--once")[-1]
 
 
+@pytest.mark.slow
+@pytest.mark.time_limit(300)
+def test_every_other_walk_needs_few_round_trips(make_server, tmp_path):
+    server = start(with_admin_port(make_server))
+    paths = load(server, "/tree", SHAPES["kafka"]())
+    falconer("backup", tmp_path / "backup", "--server", server.hosts)
+    for words in (["tree"], ["find"], ["grep", "x"]):
+        assert len(through_proxy(server, 300, *words, "/tree")) == len(paths)
+    assert through_proxy(server, 300, "restore", tmp_path / "backup", "--path", "/tree") == ["/tree already matches the backup"]
+    through_proxy(server, 300, "cp", "-r", "/tree", "/copy")
+    assert through_proxy(server, 300, "setacl", "-Ry", "/copy", "world:anyone:cdrw") == [f"/copy: {len(paths)} nodes changed"]
+    through_proxy(server, 1000, "mirror", "/tree", "--to-backup", tmp_path / "exact", "--once")
+
+
+def peak_bytes(*words, stdin=b""):
+    """A child inherits the peak of its parent, so a small process starts the command."""
+    script = "import os, sys; _, status, used = os.wait4(os.spawnv(os.P_NOWAIT, sys.argv[1], sys.argv[1:]), 0); print(status, used.ru_maxrss)"
+    done = subprocess.run([sys.executable, "-S", "-c", script, servers.BINARY, *map(str, words)], input=stdin, capture_output=True, check=True)
+    status, kib = map(int, done.stdout.split()[-2:])
+    assert status == 0, done.stderr
+    return kib << 10
+
+
+@pytest.mark.slow
+@pytest.mark.time_limit(900)
+def test_large_trees_need_little_memory(make_server, tmp_path):
+    """Judges the growth between two sizes, with values of 100 bytes. The limits are per node."""
+    server = start(with_admin_port(make_server))
+    target = ("--server", server.hosts, "--timeout", "60")
+    peaks = {"load": [], "cp": [], "restore": []}
+    sizes = (1000, int(os.environ.get("TREE_NODES", "200000")))
+    for nodes in sizes:
+        parents = [f"/parent-{number}" for number in range(nodes // 1000)]
+        paths = ["/", *parents, *(f"{parent}/node-{number}" for parent in parents for number in range(999))]
+        dump = "".join(json.dumps({"path": path, "data": "x" * 100}) + "\n" for path in paths)
+        peaks["load"].append(peak_bytes("load", f"/tree{nodes}", *target, stdin=dump.encode()))
+        falconer("backup", tmp_path / str(nodes), *target)
+        peaks["cp"].append(peak_bytes("cp", "-r", f"/tree{nodes}", f"/copy{nodes}", *target))
+        falconer("set", f"/tree{nodes}/parent-0", "changed", *target)
+        peaks["restore"].append(peak_bytes("restore", tmp_path / str(nodes), "--path", f"/tree{nodes}", "--yes", *target))
+        assert falconer("get", f"/tree{nodes}/parent-0", *target).stdout == b"x" * 100
+    per_node = {command: (large - small) // (sizes[1] - sizes[0]) for command, (small, large) in peaks.items()}
+    print(peaks, per_node)
+    assert per_node["load"] < 400 and per_node["cp"] < 400 and per_node["restore"] < 500, per_node
+
+
 def test_a_walk_skips_what_is_deleted_under_it(server, base, kazoo):
     paths = load(server, f"{base}/tree", [f"/{outer}/{inner}/leaf" for outer in "abc" for inner in "xy"])
 
@@ -91,9 +138,9 @@ def test_a_walk_skips_what_is_deleted_under_it(server, base, kazoo):
     assert listed == [path for path in paths if "/b/x" not in path]
 
 
-@pytest.mark.needs("zookeeper")
-def test_a_subtree_with_very_long_paths_is_deleted(make_server):
-    server = make_server({}, apache=True).start()
+@pytest.mark.parametrize("apache", [False, pytest.param(True, marks=pytest.mark.needs("zookeeper"))])
+def test_a_subtree_with_very_long_paths_is_deleted(make_server, apache):
+    server = make_server({}, apache=apache).start()
     load(server, "/long", [f"/{number}{'x' * 20_000}/{leaf}" for number in range(10) for leaf in range(10)])
     falconer("delete", "-r", "/long", "--yes", "--server", server.hosts)
     assert not wire.open_session(server.port).exists("/long")
@@ -187,6 +234,10 @@ def test_a_mirror_refuses_clickhouses_tree_before_its_first_write(make_server, s
     falconer(*mirror, "--once", "--exclude", f"{base}/tables")
     falconer(*mirror, "--once", "--reset-versions")
     assert there.exists("/copy/tables/events/block_numbers")
+
+    # An existing copy is neither continued nor called equal.
+    kazoo.create(f"{base}/added")
+    assert b"--reset-versions" in falconer(*mirror, "--once", code=1).stderr and not there.exists("/copy/added")
 
 
 def test_a_running_mirror_stops_at_the_first_replicated_table(server, base, kazoo):

@@ -206,6 +206,21 @@ def test_a_rejected_write_restores_the_old_acls(source, target, tmp_path):
     assert (code, target.nodes(root)) == (1, before) and "nothing was changed" in errors
 
 
+def test_a_mirror_that_loses_its_record_keeps_the_old_secret_protected(source, target):
+    """The transaction fails at its last operation, which sets the record."""
+    root = new_root(source, target)
+    target.admin.create(f"{root}/app", b"secret", [ANN, WRITER])
+    source.admin.create(f"{root}/app", b"public", [BOB, WRITER])
+
+    def delete_the_record():
+        target.check(root)
+        if target.admin.exists(f"{root}/app").aversion == 1:
+            target.admin.delete("/falconer-mirrors/copies", recursive=True)
+
+    code, errors, _ = run_watched(target, mirror_words(source, root, root, "--once", "--overwrite", *CALLERS["writer"]), delete_the_record)
+    assert code == 1 and "record" in errors and target.nodes(root)["/app"] == (b"secret", [ANN, WRITER])
+
+
 def test_a_running_mirror_protects_a_node_before_it_copies_the_secret(source, target):
     root = new_root(source, target)
     for number in range(5):

@@ -12,6 +12,7 @@
 //! reachable. Otherwise it stays restricted.
 
 use super::plan::{ChangePlan, RejectedChange};
+use super::sequence::parent;
 use super::{NodeParts, READ_AT_ONCE, SubtreeEntry, read_nodes};
 use crate::connection::{ClientConnection, WINDOW};
 use crate::error::CliError;
@@ -162,12 +163,15 @@ impl<'p> AclChanges<'p> {
         if plan.protect.is_empty() {
             return Ok(None);
         }
-        let parents = plan.planned_parents();
-        let with_new_data: HashSet<&str> = plan.set.iter().map(|node| node.path.as_str()).collect();
+        let mut unwritten: HashSet<&str> = plan.protect.iter().map(|node| &*node.path).collect();
+        let parents = plan.create.iter().filter_map(|node| parent(&node.path));
+        for path in parents.chain(plan.set.iter().map(|node| &*node.path)) {
+            unwritten.remove(path);
+        }
         let rewritten: Vec<&SubtreeEntry> = plan
             .protect
             .iter()
-            .filter(|node| with_new_data.contains(&*node.path) || parents.has_children(&node.path))
+            .filter(|node| !unwritten.contains(&*node.path))
             .collect();
         for nodes in rewritten.chunks(READ_AT_ONCE) {
             let paths: Vec<&str> = nodes.iter().map(|node| node.path.as_str()).collect();

@@ -5,14 +5,16 @@
 //! the process is killed.
 
 use super::SubtreeEntry;
-use super::plan::{ChangePlan, RejectedChange, set_acl};
+use super::order::child_counts;
+use super::plan::{ChangePlan, RejectedChange};
 use crate::connection::{ClientConnection, WINDOW};
 use crate::error::CliError;
-use crate::subtree::acls::{self, AclEntry, for_caller};
+use crate::subtree::acls::{self, AclEntry, AclPool, for_caller};
 use crate::subtree::identity;
 use crate::terminal::progress::NodeProgress;
 use falconer_core::acl::perm;
 use falconer_runtime::logging::stderr_line;
+use falconer_wire::acl_text::EncodedAcl;
 use falconer_wire::code::Code;
 use falconer_wire::request::Request;
 
@@ -20,7 +22,7 @@ use falconer_wire::request::Request;
 const WRITER: AclEntry<'static> = for_caller(perm::CREATE | perm::DELETE | perm::ADMIN);
 
 /// A parent's position among the creates, and its final ACL.
-type PendingAcl = (usize, SubtreeEntry);
+type PendingAcl = (usize, EncodedAcl);
 
 /// Executes the plan with a temporary entry in the ACLs of its protected parents. Returns `None`,
 /// and changes nothing, if such an entry cannot help.
@@ -57,7 +59,8 @@ fn build(
     in_steps: bool,
     progress: &mut NodeProgress,
 ) -> Result<Option<RejectedChange>, CliError> {
-    let admit = |&index: &usize| (index, admit_writer(&mut plan.create[index]));
+    let mut pool = AclPool::default();
+    let admit = |&index: &usize| (index, admit_writer(&mut plan.create[index], &mut pool));
     let mut pending: Vec<PendingAcl> = parents.iter().map(admit).collect();
     let result = plan.execute_as(session, in_steps, progress);
 
@@ -66,7 +69,7 @@ fn build(
         let earlier_writes = plan.parents.len() + plan.delete.len();
         pending.retain(|(index, _)| ((earlier_writes + index) as u64) < progress.done());
     }
-    let sealed = set_final_acls(session, &pending);
+    let sealed = set_final_acls(session, &plan.create, &pending);
     if sealed.is_err() || result.as_ref().is_err_and(CliError::is_interruption) {
         for &index in parents {
             let path = &plan.create[index].path;
@@ -76,26 +79,33 @@ fn build(
     result.and_then(|rejected| sealed.map(|()| rejected))
 }
 
-/// Adds the temporary entry, and returns the node with its final ACL.
-fn admit_writer(parent: &mut SubtreeEntry) -> SubtreeEntry {
-    let admitting = acls::extended(&parent.acl_list(), &[WRITER]);
-    SubtreeEntry {
-        acl: parent.acl.replace(admitting),
-        ..SubtreeEntry::at(parent.path.clone())
-    }
+/// Adds the temporary entry, and returns the final ACL.
+fn admit_writer(parent: &mut SubtreeEntry, pool: &mut AclPool) -> EncodedAcl {
+    let final_acl = parent.acl.take().expect("the parent is protected");
+    parent.acl = Some(acls::extended(&final_acl.list(), &[WRITER]));
+    pool.share(&mut parent.acl);
+    final_acl
 }
 
-fn set_final_acls(session: &mut ClientConnection, pending: &[PendingAcl]) -> Result<(), CliError> {
+fn set_final_acls(
+    session: &mut ClientConnection,
+    creates: &[SubtreeEntry],
+    pending: &[PendingAcl],
+) -> Result<(), CliError> {
     let mut first_error = Ok(());
     for parents in pending.chunks(WINDOW) {
         let requests: Vec<Request<'_>> = parents
             .iter()
-            .map(|(_, parent)| set_acl(parent, session.full_path(&parent.path), 0))
+            .map(|(index, acl)| Request::SetAcl {
+                path: session.full_path(&creates[*index].path).into(),
+                acl: acl.list(),
+                version: 0,
+            })
             .collect();
-        for ((_, parent), reply) in parents.iter().zip(session.call_all(&requests)?) {
+        for ((index, _), reply) in parents.iter().zip(session.call_all(&requests)?) {
             // An empty container or TTL node may have expired.
             if reply.reply().err != Code::NO_NODE {
-                first_error = first_error.and(reply.checked(&parent.path).map(drop));
+                first_error = first_error.and(reply.checked(&creates[*index].path).map(drop));
             }
         }
     }
@@ -104,11 +114,12 @@ fn set_final_acls(session: &mut ClientConnection, pending: &[PendingAcl]) -> Res
 
 /// Returns the positions of the creates that have an ACL, and get children or a sequence counter.
 fn protected_parents(plan: &ChangePlan) -> Vec<usize> {
-    let parents = plan.planned_parents();
-    let is_parent = |path: &str| parents.has_children(path) || parents.has_advance(path);
+    let advanced = plan.advanced_paths();
+    let children = child_counts(&plan.create);
     let creates = plan.create.iter().enumerate();
     creates
-        .filter(|(_, entry)| entry.acl.is_some() && is_parent(&entry.path))
+        .filter(|(_, entry)| entry.acl.is_some())
+        .filter(|(index, entry)| children[*index] > 0 || advanced.contains(&*entry.path))
         .map(|(index, _)| index)
         .collect()
 }

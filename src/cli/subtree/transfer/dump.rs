@@ -8,7 +8,8 @@
 
 use super::SubtreeEntry;
 use super::json_stream::JsonStream;
-use super::sequence::{STEPS_MAX, count_children, parent};
+use super::order::{child_counts, parent_positions};
+use super::sequence::{STEPS_MAX, suffix};
 use crate::error::CliError;
 use crate::output::NodeDataJson;
 use crate::path;
@@ -18,9 +19,6 @@ use falconer_core::tree::owner::{NodeOwner, TTL_MS_MAX};
 use falconer_wire::acl_text::{self, EncodedAcl};
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read, Write};
-
-/// Length of the suffix of a sequential node.
-const SUFFIX_DIGITS: usize = 10;
 
 /// JSON form of a [`SubtreeEntry`].
 #[derive(Serialize, Deserialize)]
@@ -171,8 +169,8 @@ fn entry(line: EntryJson) -> Result<SubtreeEntry, String> {
         }
     };
     Ok(SubtreeEntry {
-        data,
-        acl,
+        data: data.map(Into::into),
+        acl: acl.filter(|acl| !acl.list().is_open()),
         owner,
         next_sequence: line.next_sequence,
         ..SubtreeEntry::at(path::node(&line.path)?)
@@ -181,26 +179,16 @@ fn entry(line: EntryJson) -> Result<SubtreeEntry, String> {
 
 /// Returns for each entry the lowest counter that is consistent with the number and the names of
 /// its children. Ten digits that are too large for a counter, such as a Unix time, are not taken
-/// for a suffix.
+/// for a suffix. The entries are in walk order.
 fn implied_counters(entries: &[SubtreeEntry]) -> Vec<u32> {
-    let paths = || entries.iter().map(|entry| entry.path.as_str());
-    let mut counters = count_children(paths());
-    for path in paths() {
-        let digits = path
-            .get(path.len().saturating_sub(SUFFIX_DIGITS)..)
-            .filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
-        let suffix = digits
-            .and_then(|digits| digits.parse::<u32>().ok())
-            .filter(|suffix| *suffix < STEPS_MAX);
-        if let Some((suffix, counter)) =
-            suffix.zip(parent(path).and_then(|parent| counters.get_mut(parent)))
-        {
-            *counter = (*counter).max(suffix + 1);
+    let mut counters = child_counts(entries);
+    for (entry, parent) in entries.iter().zip(parent_positions(entries)) {
+        let number = suffix(&entry.path).filter(|number| *number < STEPS_MAX);
+        if let Some((parent, number)) = parent.zip(number) {
+            counters[parent] = counters[parent].max(number + 1);
         }
     }
-    paths()
-        .map(|path| counters.get(path).copied().unwrap_or(0))
-        .collect()
+    counters
 }
 
 pub(crate) fn omit_implied_counters(entries: &mut [SubtreeEntry]) {
@@ -261,7 +249,7 @@ mod tests {
             any::<Option<u32>>(),
         )
             .prop_map(|(path, data, acl, owner, next_sequence)| SubtreeEntry {
-                data,
+                data: data.map(Into::into),
                 acl,
                 owner,
                 next_sequence,

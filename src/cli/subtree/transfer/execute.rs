@@ -6,18 +6,19 @@
 
 use super::acl_changes::{AclChanges, AclReport};
 use super::builder;
-use super::plan::{ChangePlan, RejectedChange, TXN_BYTES_MAX, encoded_bytes, transactions};
+use super::plan::{
+    ChangePlan, RejectedChange, TXN_BYTES_MAX, encoded_bytes, transactions, with_chroot,
+};
 use super::sequence;
 use super::{SubtreeEntry, trial};
 use crate::connection::ClientConnection;
 use crate::error::CliError;
-use crate::path::join;
 use crate::terminal::progress::NodeProgress;
 use falconer_runtime::logging::stderr_line;
 use falconer_wire::acl_text::EncodedAcl;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::request::{CreateRequest, MultiOps, OPEN_ACL, Request};
+use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
 use std::collections::VecDeque;
 
 /// Number of counter steps from which the user is told why the command takes long.
@@ -148,14 +149,15 @@ impl ChangePlan {
                 on_commit(step.len())?;
                 continue;
             };
+            // A request that was sent on its own stays applied if only the note fails.
+            if failed < requests.len() || !is_sent_alone(&requests) {
+                acl_changes.on_rejected(&paths);
+            }
             return Ok(Some(match (requests.get(failed), note) {
                 (None, Some(note)) => {
                     RejectedChange::of(note, code, note.path().unwrap_or_default())
                 }
-                _ => {
-                    acl_changes.on_rejected(&paths);
-                    RejectedChange::of(&requests[failed], code, paths[failed])
-                }
+                _ => RejectedChange::of(&requests[failed], code, paths[failed]),
             }));
         }
         Ok(None)
@@ -168,10 +170,7 @@ impl ChangePlan {
 
     /// Builds the requests one by one, because a plan may have millions.
     fn writes<'p>(&'p self, chroot: &str) -> impl Iterator<Item = NamedRequest<'p>> {
-        let full = move |entry: &SubtreeEntry| match chroot {
-            "" => entry.path.clone(),
-            chroot => join(chroot, &entry.path),
-        };
+        let full = move |entry: &SubtreeEntry| with_chroot(chroot, &entry.path);
         let parents = self.parents.iter().map(|path| {
             (
                 path.as_str(),
@@ -236,6 +235,10 @@ impl ChangePlan {
     }
 }
 
+fn is_sent_alone(requests: &[Request<'_>]) -> bool {
+    matches!(requests, [request] if encoded_bytes(request) > TXN_BYTES_MAX)
+}
+
 /// Sends `requests` and `note` as one transaction. A request too large for that is sent alone,
 /// followed by the note.
 fn commit(
@@ -243,7 +246,7 @@ fn commit(
     requests: &[Request<'_>],
     note: Option<&Request<'_>>,
 ) -> Result<Option<(usize, Code)>, CliError> {
-    if requests.len() > 1 || MultiOps::encode_ops(requests).len() <= TXN_BYTES_MAX {
+    if !is_sent_alone(requests) {
         return connection.transaction(&requests.iter().chain(note).cloned().collect::<Vec<_>>());
     }
     for (at, request) in requests.iter().chain(note).enumerate() {

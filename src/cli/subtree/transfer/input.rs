@@ -3,10 +3,11 @@
 
 use super::SubtreeEntry;
 use super::dump::{self, Completeness};
-use super::write::sort_distinct;
 use crate::backup::FileFormat;
 use crate::error::CliError;
+use crate::subtree::acls::AclPool;
 use crate::subtree::archive::try_read_archive;
+use crate::subtree::walk::walk_order;
 use falconer_host::memory::AvailableMemory;
 use std::io::Read;
 
@@ -14,10 +15,12 @@ use std::io::Read;
 const MAGIC_BYTES: u64 = 16;
 /// Memory for one node besides its path, data and ACL, with the overhead of their allocations.
 const NODE_BYTES: usize = size_of::<SubtreeEntry>() + 64;
+/// Memory for one entry of an ACL besides its scheme and id, with a share of the pool.
+const ACL_ENTRY_BYTES: usize = 64;
 /// The memory that any machine is taken to have for the nodes.
 const BUDGET_BYTES_MIN: u64 = 16 << 20;
 
-/// Returns the nodes in `input`, and whether they are all that were dumped.
+/// Returns the nodes in `input` in walk order, and whether they are all that were dumped.
 pub(crate) fn read(mut input: impl Read) -> Result<(Vec<SubtreeEntry>, Completeness), CliError> {
     let mut start = Vec::new();
     input.by_ref().take(MAGIC_BYTES).read_to_end(&mut start)?;
@@ -36,12 +39,14 @@ pub(crate) fn read(mut input: impl Read) -> Result<(Vec<SubtreeEntry>, Completen
         }
         Some(FileFormat::JsonDump) | None => dump::read(input, |entry| nodes.add(entry))?,
     };
+    nodes.sort_distinct()?;
     Ok((nodes.entries, completeness))
 }
 
 /// The nodes so far. Ends an endless input before it exhausts the machine's memory.
 struct LoadedNodes {
     entries: Vec<SubtreeEntry>,
+    acls: AclPool,
     bytes: u64,
     bytes_max: u64,
     /// The size at which the nodes are next searched for a repeated path.
@@ -53,6 +58,7 @@ impl LoadedNodes {
         let available = AvailableMemory::find().bytes().unwrap_or(u64::MAX);
         LoadedNodes {
             entries: Vec::new(),
+            acls: AclPool::default(),
             bytes: 0,
             // The rest is for the plan, and for other programs.
             bytes_max: (available / 2).max(BUDGET_BYTES_MIN),
@@ -60,14 +66,14 @@ impl LoadedNodes {
         }
     }
 
-    fn add(&mut self, entry: SubtreeEntry) -> Result<(), CliError> {
-        let data_bytes = entry.data.as_ref().map_or(0, Vec::len);
-        let acl = entry.acl_list();
-        let acl_bytes: usize = acl
-            .iter()
-            .map(|acl| 12 + acl.scheme.len() + acl.id.len())
-            .sum();
-        self.bytes += (NODE_BYTES + entry.path.len() + data_bytes + acl_bytes) as u64;
+    fn add(&mut self, mut entry: SubtreeEntry) -> Result<(), CliError> {
+        let data_bytes = entry.data.as_deref().map_or(0, <[u8]>::len);
+        self.bytes += (NODE_BYTES + entry.path.len() + data_bytes) as u64;
+        if !self.acls.share(&mut entry.acl) {
+            for acl in entry.acl_list().iter() {
+                self.bytes += (ACL_ENTRY_BYTES + acl.scheme.len() + acl.id.len()) as u64;
+            }
+        }
         self.entries.push(entry);
         if self.bytes > self.bytes_max {
             return Err(CliError::Failed(format!(
@@ -80,8 +86,21 @@ impl LoadedNodes {
         // An endless input usually repeats itself. Doubling keeps the cost that of a few sorts.
         if self.bytes >= self.check_at_bytes {
             self.check_at_bytes = 2 * self.bytes;
-            sort_distinct(&mut self.entries)?;
+            self.sort_distinct()?;
         }
         Ok(())
+    }
+
+    /// Sorts the entries in walk order, and fails if two have the same path.
+    fn sort_distinct(&mut self) -> Result<(), CliError> {
+        let entries = &mut self.entries;
+        entries.sort_unstable_by(|a, b| walk_order(&a.path, &b.path));
+        match entries.windows(2).find(|pair| pair[0].path == pair[1].path) {
+            Some(twice) => Err(CliError::Failed(format!(
+                "the input contains {} twice",
+                twice[0].path
+            ))),
+            None => Ok(()),
+        }
     }
 }

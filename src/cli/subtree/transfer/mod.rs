@@ -3,10 +3,12 @@
 
 pub(crate) mod acl_changes;
 mod builder;
+pub(crate) mod diff;
 pub(crate) mod dump;
 mod execute;
 pub(crate) mod input;
 mod json_stream;
+mod order;
 pub(crate) mod plan;
 mod rejection;
 pub(crate) mod sequence;
@@ -18,6 +20,7 @@ pub(crate) use write::WriteOptions;
 use crate::connection::{ClientConnection, OwnedReply, WINDOW};
 use crate::error::CliError;
 use crate::path;
+use crate::subtree::acls::AclPool;
 use crate::subtree::walk::{SubtreeWalk, WalkedNode, typed_stat};
 use falconer_core::tree::owner::NodeOwner;
 use falconer_runtime::logging::stderr_line;
@@ -38,7 +41,7 @@ const READ_ATTEMPTS_MAX: usize = 100;
 #[derive(PartialEq, Debug)]
 pub(crate) struct SubtreeEntry {
     pub path: String,
-    pub data: Option<Vec<u8>>,
+    pub data: Option<Box<[u8]>>,
     /// `None` for the open ACL.
     pub acl: Option<EncodedAcl>,
     pub owner: NodeOwner,
@@ -126,9 +129,9 @@ pub(crate) fn warn_about_types() {
 /// A subtree as read from a server. Paths are relative to its root, which is `/`.
 #[derive(Default)]
 pub(crate) struct Subtree {
-    /// Parents first.
+    /// In walk order.
     pub entries: Vec<SubtreeEntry>,
-    pub ephemerals: Vec<String>,
+    pub ephemeral_count: usize,
 }
 
 impl Subtree {
@@ -141,43 +144,52 @@ impl Subtree {
         recursive: bool,
         parts: NodeParts,
     ) -> Result<(), CliError> {
-        let mut walk = SubtreeWalk::from(root)
-            .without_system()
-            .down_to(if recursive { usize::MAX } else { 0 });
-        let relative = |path: &str| {
-            path::below(root, path)
-                .expect("a walk stays below its root")
-                .to_owned()
-        };
-        loop {
-            let found = walk.next_nodes(from, READ_AT_ONCE)?;
-            if found.is_empty() {
-                return Ok(());
+        let mut acls = AclPool::default();
+        read_subtree(from, root, recursive, parts, |mut entry| {
+            if entry.owner.is_session() {
+                self.ephemeral_count += 1;
+                return;
             }
-            let (ephemerals, nodes): (Vec<WalkedNode>, Vec<WalkedNode>) = found
-                .into_iter()
-                .partition(|node| NodeOwner::of(node.stat.ephemeral_owner).is_session());
-            self.ephemerals
-                .extend(ephemerals.iter().map(|node| relative(&node.path)));
-            let paths: Vec<&str> = nodes.iter().map(|node| node.path.as_str()).collect();
-            for (node, read) in nodes.iter().zip(read_nodes(from, &paths, parts)?) {
-                match read {
-                    Some((entry, _)) if entry.owner.is_session() => {
-                        self.ephemerals.push(relative(&node.path))
-                    }
-                    Some((entry, _)) => self.entries.push(SubtreeEntry {
-                        path: relative(&node.path),
-                        ..entry
-                    }),
-                    None if node.depth > 0 => {}
-                    None => {
-                        return Err(CliError::refused(
-                            opcode::GET_DATA,
-                            Code::NO_NODE,
-                            &node.path,
-                        ));
-                    }
-                }
+            let relative = path::below(root, &entry.path).expect("a walk stays below its root");
+            entry.path = relative.into();
+            acls.share(&mut entry.acl);
+            self.entries.push(entry);
+        })
+    }
+}
+
+/// Calls `take` for `root` and, if `recursive` is true, for its descendants in walk order. An
+/// ephemeral node may lack its data and ACL.
+pub(crate) fn read_subtree(
+    from: &mut ClientConnection,
+    root: &str,
+    recursive: bool,
+    parts: NodeParts,
+    mut take: impl FnMut(SubtreeEntry),
+) -> Result<(), CliError> {
+    let mut walk = SubtreeWalk::from(root)
+        .without_system()
+        .down_to(if recursive { usize::MAX } else { 0 });
+    let owner_of = |node: &WalkedNode| NodeOwner::of(node.stat.ephemeral_owner);
+    loop {
+        let nodes = walk.next_nodes(from, READ_AT_ONCE)?;
+        if nodes.is_empty() {
+            return Ok(());
+        }
+        let lasting = nodes.iter().filter(|node| !owner_of(node).is_session());
+        let paths: Vec<&str> = lasting.map(|node| node.path.as_str()).collect();
+        let mut contents = read_nodes(from, &paths, parts)?.into_iter();
+        for node in nodes {
+            let owner = owner_of(&node);
+            if owner.is_session() {
+                take(SubtreeEntry {
+                    owner,
+                    ..SubtreeEntry::at(node.path)
+                });
+            } else if let Some((entry, _)) = contents.next().expect("one result per path") {
+                take(entry);
+            } else if node.depth == 0 {
+                return Err(CliError::refused(opcode::GET_DATA, Code::NO_NODE, root));
             }
         }
     }

@@ -3,16 +3,19 @@
 pub(crate) use super::rejection::RejectedChange;
 
 use super::SubtreeEntry;
-use super::sequence::{CounterAdvance, CounterOptions, count_children, parent};
+use super::order::child_counts;
+use super::sequence::{CounterAdvance, CounterOptions, parent};
 use crate::error::CliError;
 use crate::output::CommandOutput;
+use crate::path::join;
 use crate::subtree::acls;
+use crate::subtree::walk::walk_order;
 use falconer_wire::acl_text::EncodedAcl;
 use falconer_wire::limits::{FRAME_BYTES_MAX, MULTI_OPS_MAX};
 use falconer_wire::request::{MultiOps, Request};
 use serde::Serialize;
 use serde_json::json;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fmt::{self, Display};
 use std::ops::{AddAssign, Range};
 
@@ -29,7 +32,7 @@ pub(crate) struct ChangePlan {
     pub parent_acl: Option<EncodedAcl>,
     /// Children first.
     pub delete: Vec<SubtreeEntry>,
-    /// Parents first.
+    /// In walk order. A mirror's are only sure to have the parents first.
     pub create: Vec<SubtreeEntry>,
     pub set: Vec<SubtreeEntry>,
     pub advance: Vec<CounterAdvance>,
@@ -37,30 +40,10 @@ pub(crate) struct ChangePlan {
     pub protect: Vec<SubtreeEntry>,
 }
 
-/// What a plan does below the nodes that it creates.
-pub(super) struct PlannedParents<'p> {
-    with_children: HashSet<&'p str>,
-    with_advance: HashSet<&'p str>,
-}
-
-impl PlannedParents<'_> {
-    pub(super) fn has_children(&self, path: &str) -> bool {
-        self.with_children.contains(path)
-    }
-
-    pub(super) fn has_advance(&self, path: &str) -> bool {
-        self.with_advance.contains(path)
-    }
-}
-
 impl ChangePlan {
-    pub(super) fn planned_parents(&self) -> PlannedParents<'_> {
-        let with_children = self.create.iter().filter_map(|entry| parent(&entry.path));
-        let with_advance = self.advance.iter().map(|advance| advance.path.as_str());
-        PlannedParents {
-            with_children: with_children.collect(),
-            with_advance: with_advance.collect(),
-        }
+    /// Returns the paths whose sequence counters are advanced.
+    pub(super) fn advanced_paths(&self) -> HashSet<&str> {
+        self.advance.iter().map(|advance| &*advance.path).collect()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -85,21 +68,27 @@ impl ChangePlan {
         }
     }
 
-    /// Plans the part of each gap that remains after the planned creates, each of which advances
-    /// its parent's counter.
+    /// Plans the counters of the new nodes, and closes the `gaps` of other ones. Each planned create
+    /// already advances its parent's counter by one.
     pub(crate) fn plan_counters(
         &mut self,
-        mut gaps: Vec<CounterAdvance>,
+        gaps: Vec<CounterAdvance>,
         options: &CounterOptions,
     ) -> Result<(), CliError> {
-        let created = count_children(self.create.iter().map(|entry| entry.path.as_str()));
-        gaps.retain_mut(|gap| {
-            gap.steps = gap
-                .steps
-                .saturating_sub(created.get(gap.path.as_str()).copied().unwrap_or(0));
-            gap.steps > 0
+        let mut created: HashMap<&str, u32> = gaps.iter().map(|gap| (&*gap.path, 0)).collect();
+        for parent in self.create.iter().filter_map(|entry| parent(&entry.path)) {
+            created.entry(parent).and_modify(|count| *count += 1);
+        }
+        let remaining = gaps.iter().map(|gap| CounterAdvance {
+            steps: gap.steps.saturating_sub(created[&*gap.path]),
+            ..gap.clone()
         });
-        self.advance = options.filter(gaps)?;
+        let mut advances: Vec<CounterAdvance> = remaining.filter(|gap| gap.steps > 0).collect();
+        for (entry, children) in self.create.iter().zip(child_counts(&self.create)) {
+            advances.extend(CounterAdvance::toward(entry, children));
+        }
+        advances.sort_unstable_by(|a, b| walk_order(&a.path, &b.path));
+        self.advance = options.filter(advances)?;
         Ok(())
     }
 
@@ -135,6 +124,14 @@ impl ChangePlan {
     }
 }
 
+/// Like `ClientConnection::full_path`, for requests that are built while the connection is in use.
+pub(super) fn with_chroot(chroot: &str, path: &str) -> String {
+    match chroot {
+        "" => path.into(),
+        chroot => join(chroot, path),
+    }
+}
+
 /// Returns an upper bound on the size of `request` in a transaction.
 pub(crate) fn encoded_bytes(request: &Request<'_>) -> usize {
     MultiOps::encode_ops(std::slice::from_ref(request)).len()
@@ -157,14 +154,6 @@ pub(crate) fn transactions(request_bytes: impl Iterator<Item = usize>) -> Vec<Ra
         }
     }
     transactions
-}
-
-pub(crate) fn set_acl(entry: &SubtreeEntry, path: String, version: i32) -> Request<'_> {
-    Request::SetAcl {
-        path: path.into(),
-        acl: entry.acl_list(),
-        version,
-    }
 }
 
 /// Number of changed nodes, by kind of change.

@@ -16,7 +16,7 @@ use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::record::Stat;
 use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 
 /// Name of the child that is created and deleted.
 pub(crate) const SCRATCH_NAME: &str = "falconer-seq";
@@ -36,15 +36,6 @@ const STEP_BYTES: usize = 65;
 /// `Stat` never does.
 pub(crate) fn counter(stat: &Stat) -> u32 {
     (stat.cversion as u32).wrapping_add(stat.num_children as u32) / 2
-}
-
-/// Returns the number of `paths` directly under each parent.
-pub(crate) fn count_children<'p>(paths: impl Iterator<Item = &'p str>) -> HashMap<&'p str, u32> {
-    let mut counts = HashMap::new();
-    for parent in paths.filter_map(parent) {
-        *counts.entry(parent).or_default() += 1;
-    }
-    counts
 }
 
 /// Returns the number at the end of a name that looks like that of a sequential node.

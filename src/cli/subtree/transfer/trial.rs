@@ -5,13 +5,13 @@
 //! operations before it, and applies none.
 
 use super::SubtreeEntry;
-use super::plan::{ChangePlan, RejectedChange, TXN_BYTES_MAX, encoded_bytes, set_acl};
+use super::order::{child_counts, parent_positions};
+use super::plan::{ChangePlan, RejectedChange, TXN_BYTES_MAX, encoded_bytes, with_chroot};
 use super::sequence::{self, parent};
 use crate::connection::{ClientConnection, WINDOW};
 use crate::error::CliError;
 use crate::path::{ROOT, child};
 use falconer_core::tree::owner::NodeOwner;
-use falconer_wire::acl_text;
 use falconer_wire::code::Code;
 use falconer_wire::request::Request;
 use std::collections::HashSet;
@@ -48,41 +48,32 @@ pub(super) fn check(
         .iter()
         .map(|advance| advance.scratch(connection))
         .collect::<Vec<_>>();
-    let parents = plan.planned_parents();
-    let created: HashSet<&str> = plan
-        .create
-        .iter()
-        .map(|entry| entry.path.as_str())
-        .filter(|path| parents.has_advance(path))
-        .collect();
-    let mut trials: Vec<Trial<'_>> = stand_ins.iter().map(StandIn::trial).collect();
-    for entry in &plan.set {
-        let request = Request::SetData {
-            path: connection.full_path(&entry.path).into(),
+    let mut advanced_existing = plan.advanced_paths();
+    for entry in &plan.create {
+        advanced_existing.remove(&*entry.path);
+    }
+    advanced_existing.retain(|path| !plan.parents.contains(&connection.full_path(path)));
+
+    let chroot = connection.chroot().to_owned();
+    let sets = plan.set.iter().map(|entry| Trial {
+        path: &entry.path,
+        requests: vec![Request::SetData {
+            path: with_chroot(&chroot, &entry.path).into(),
             data: None,
             version: entry.version,
-        };
-        trials.push(Trial {
-            path: &entry.path,
-            requests: vec![request],
-            counter_from: 1,
-        });
-    }
-    let exists =
-        |path: &str| !created.contains(path) && !plan.parents.contains(&connection.full_path(path));
-    for (advance, scratch) in plan
-        .advance
-        .iter()
-        .zip(&scratches)
-        .filter(|(advance, _)| exists(&advance.path))
-    {
-        trials.push(Trial {
+        }],
+        counter_from: 1,
+    });
+    let advances = plan.advance.iter().zip(&scratches);
+    let advances = advances
+        .filter(|(advance, _)| advanced_existing.contains(&*advance.path))
+        .map(|(advance, scratch)| Trial {
             path: &advance.path,
             requests: sequence::step(scratch).into(),
             counter_from: 0,
         });
-    }
-    match run(&trials, connection)? {
+    let creates = stand_ins.iter().map(StandIn::trial);
+    match run(creates.chain(sets).chain(advances), connection)? {
         None => check_acls(plan, connection),
         rejected => Ok(rejected),
     }
@@ -117,8 +108,8 @@ impl StandIn<'_> {
 /// Returns one stand-in for each existing parent, and one for each combination of ACL, type and
 /// required permissions.
 fn stand_ins<'p>(plan: &'p ChangePlan, connection: &ClientConnection) -> Vec<StandIn<'p>> {
-    let parents = plan.planned_parents();
-    let mut created: HashSet<String> = plan.parents.iter().cloned().collect();
+    let advanced = plan.advanced_paths();
+    let children = child_counts(&plan.create);
     let mut anchor = plan
         .parents
         .first()
@@ -127,20 +118,19 @@ fn stand_ins<'p>(plan: &'p ChangePlan, connection: &ClientConnection) -> Vec<Sta
         .to_owned();
     let mut stand_ins = Vec::new();
     let mut seen = HashSet::new();
-    for entry in &plan.create {
-        let full_path = connection.full_path(&entry.path);
-        if let Some(existing) = parent(&full_path).filter(|parent| !created.contains(*parent)) {
-            anchor = existing.to_owned();
+    for (at, new_parent) in parent_positions(&plan.create).enumerate() {
+        let entry = &plan.create[at];
+        if new_parent.is_none()
+            && let Some(parent) = parent(&connection.full_path(&entry.path))
+            && !plan.parents.iter().any(|new| new == parent)
+        {
+            anchor = parent.to_owned();
         }
-        let has_children = parents.has_children(&entry.path);
-        if has_children {
-            created.insert(full_path);
-        }
-        let has_advance = parents.has_advance(&entry.path);
-        let acl = entry.acl.as_ref().map(|acl| acl_text::text(&acl.list()));
+        let has_children = children[at] > 0;
+        let has_advance = advanced.contains(&*entry.path);
         if seen.insert((
             anchor.clone(),
-            acl,
+            &entry.acl,
             matches!(entry.owner, NodeOwner::Ttl(_)),
             has_children,
             has_advance,
@@ -164,17 +154,19 @@ fn stand_ins<'p>(plan: &'p ChangePlan, connection: &ClientConnection) -> Vec<Sta
     stand_ins
 }
 
-fn run(
-    mut trials: &[Trial<'_>],
+fn run<'p>(
+    trials: impl Iterator<Item = Trial<'p>>,
     connection: &mut ClientConnection,
 ) -> Result<Option<RejectedChange>, CliError> {
-    while !trials.is_empty() {
-        let mut bytes = 0;
-        let fits = |trial: &&Trial<'_>| {
-            bytes += trial.requests.iter().map(encoded_bytes).sum::<usize>();
-            bytes <= TXN_BYTES_MAX
-        };
-        let (batch, rest) = trials.split_at(trials.iter().take_while(fits).count().max(1));
+    let bytes_of = |trial: &Trial<'_>| trial.requests.iter().map(encoded_bytes).sum::<usize>();
+    let mut trials = trials.peekable();
+    while let Some(first) = trials.next() {
+        let mut bytes = bytes_of(&first);
+        let mut batch = vec![first];
+        while let Some(trial) = trials.next_if(|trial| bytes + bytes_of(trial) <= TXN_BYTES_MAX) {
+            bytes += bytes_of(&trial);
+            batch.push(trial);
+        }
         let operations: Vec<_> = batch
             .iter()
             .flat_map(|trial| (0..trial.requests.len()).map(move |index| (trial, index)))
@@ -192,7 +184,6 @@ fn run(
                 RejectedChange::of(&requests[failed], code, trial.path)
             }));
         }
-        trials = rest;
     }
     Ok(None)
 }
@@ -205,7 +196,11 @@ fn check_acls(
     for entries in plan.protect.chunks(WINDOW) {
         let requests: Vec<_> = entries
             .iter()
-            .map(|entry| set_acl(entry, connection.full_path(&entry.path), WRONG_VERSION))
+            .map(|entry| Request::SetAcl {
+                path: connection.full_path(&entry.path).into(),
+                acl: entry.acl_list(),
+                version: WRONG_VERSION,
+            })
             .collect();
         for ((entry, request), reply) in entries
             .iter()
@@ -227,7 +222,7 @@ fn check_acls(
 /// Tries the largest data if it is close to the default limit of a request, or above it. ZooKeeper
 /// rejects it by disconnecting.
 fn check_size(plan: &ChangePlan, connection: &mut ClientConnection) -> Result<(), CliError> {
-    let bytes = |entry: &SubtreeEntry| entry.data.as_ref().map_or(0, Vec::len);
+    let bytes = |entry: &SubtreeEntry| entry.data.as_deref().map_or(0, <[u8]>::len);
     let largest = plan
         .create
         .iter()

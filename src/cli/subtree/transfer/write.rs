@@ -14,7 +14,6 @@ use falconer_runtime::logging::stderr_line;
 use falconer_wire::code::Code;
 use falconer_wire::record::Stat;
 use falconer_wire::request::opcode;
-use std::collections::HashMap;
 
 /// The options that `cp` and `load` share.
 #[derive(Args, Debug)]
@@ -29,15 +28,14 @@ pub(crate) struct WriteOptions {
 }
 
 impl WriteOptions {
-    /// Writes `entries` below `root`, and creates its missing parents. An error after the first
-    /// transaction reports how many nodes were written.
+    /// Writes `entries`, which are in walk order, below `root`, and creates its missing parents. An
+    /// error after the first transaction reports how many nodes were written.
     pub(crate) fn write(
         &self,
         connection: &mut ClientConnection,
         root: &str,
         mut entries: Vec<SubtreeEntry>,
     ) -> Result<(), CliError> {
-        sort_distinct(&mut entries)?;
         for entry in &mut entries {
             entry.path = path::join(root, &entry.path);
         }
@@ -77,88 +75,98 @@ impl WriteOptions {
         done.map_err(|error| progress.stopped(error))
     }
 
-    /// Returns the creates and sets, and the sequence counters that are behind.
+    /// Returns the creates and sets, and the sequence counters of existing nodes that are behind.
     fn plan(
         &self,
         connection: &mut ClientConnection,
         mut entries: Vec<SubtreeEntry>,
     ) -> Result<(ChangePlan, Vec<CounterAdvance>), CliError> {
         let with_types = reports_types(connection)?;
-        let existing = existing_nodes(connection, &entries, with_types)?;
-        let counter_gaps = entries.iter().filter_map(|entry| {
-            let current = existing.get(&entry.path).map_or(0, sequence::counter);
-            CounterAdvance::toward(entry, current)
-        });
-        let counter_gaps = counter_gaps.collect();
+        let mut counter_gaps = Vec::new();
+        let exists = find_existing(connection, &entries, with_types, |entry, stat| {
+            counter_gaps.extend(CounterAdvance::toward(entry, sequence::counter(stat)));
+            self.check_conflict(entry, stat, with_types)
+        })?;
 
-        let mut plan = ChangePlan::default();
-        for entry in entries.extract_if(.., |entry| existing.contains_key(&entry.path)) {
-            if self.overwrite {
-                let owner = NodeOwner::of(existing[&entry.path].ephemeral_owner);
-                check_same_type(&entry, owner, with_types)?;
-                // The version of the source says nothing about the target.
-                plan.set.push(SubtreeEntry {
-                    version: -1,
-                    ..entry
-                });
-            } else if entry.path != path::ROOT {
-                return Err(CliError::refused(
-                    opcode::CREATE,
-                    Code::NODE_EXISTS,
-                    &entry.path,
-                ));
-            } else if entry.acl.is_some() || entry.data.is_some_and(|data| !data.is_empty()) {
-                // The root node always exists, so it is not a conflict.
-                stderr_line!("the data and the ACL of / are not copied, because it already exists");
-            }
+        // Only the smaller part is moved, so that most entries are never held twice.
+        let moves_existing = 2 * exists.iter().filter(|exists| **exists).count() < exists.len();
+        let mut exists = exists.into_iter();
+        let moved = entries.extract_if(.., |_| exists.next() == Some(moves_existing));
+        let moved: Vec<SubtreeEntry> = moved.collect();
+        let (create, mut set) = if moves_existing {
+            (entries, moved)
+        } else {
+            (moved, entries)
+        };
+        if !self.overwrite {
+            set.clear();
         }
-        plan.create = entries;
+        for entry in &mut set {
+            // The version of the source says nothing about the target.
+            entry.version = -1;
+        }
+        let plan = ChangePlan {
+            create,
+            set,
+            ..ChangePlan::default()
+        };
         Ok((plan, counter_gaps))
     }
-}
 
-/// Sorts the entries in walk order, and fails if two have the same path.
-pub(super) fn sort_distinct(entries: &mut [SubtreeEntry]) -> Result<(), CliError> {
-    entries.sort_unstable_by(|a, b| a.path.split('/').cmp(b.path.split('/')));
-    match entries.windows(2).find(|pair| pair[0].path == pair[1].path) {
-        Some(twice) => Err(CliError::Failed(format!(
-            "the input contains {} twice",
-            twice[0].path
-        ))),
-        None => Ok(()),
+    /// Fails if the node that exists in the place of `entry` stops the copy.
+    fn check_conflict(
+        &self,
+        entry: &SubtreeEntry,
+        existing: &Stat,
+        with_types: bool,
+    ) -> Result<(), CliError> {
+        if self.overwrite {
+            return check_same_type(entry, NodeOwner::of(existing.ephemeral_owner), with_types);
+        }
+        // The root node always exists, so it is not a conflict.
+        if entry.path != path::ROOT {
+            return Err(CliError::refused(
+                opcode::CREATE,
+                Code::NODE_EXISTS,
+                &entry.path,
+            ));
+        }
+        if entry.acl.is_some() || entry.data.as_ref().is_some_and(|data| !data.is_empty()) {
+            stderr_line!("the data and the ACL of / are not copied, because it already exists");
+        }
+        Ok(())
     }
 }
 
-/// Returns the `Stat` of each entry that the server already has. The entries are in walk order.
-fn existing_nodes(
+/// Returns for each entry whether the server already has it, and calls `on_existing` for those.
+fn find_existing(
     connection: &mut ClientConnection,
-    mut entries: &[SubtreeEntry],
+    entries: &[SubtreeEntry],
     with_types: bool,
-) -> Result<HashMap<String, Stat>, CliError> {
-    let mut existing = HashMap::new();
-    while !entries.is_empty() {
-        let (batch, rest) = entries.split_at(entries.len().min(WINDOW));
-        let full_paths: Vec<String> = batch
+    mut on_existing: impl FnMut(&SubtreeEntry, &Stat) -> Result<(), CliError>,
+) -> Result<Vec<bool>, CliError> {
+    let mut exists = vec![false; entries.len()];
+    let mut next = 0;
+    while next < entries.len() {
+        let batch = next..entries.len().min(next + WINDOW);
+        next = batch.end;
+        let full_paths: Vec<String> = entries[batch.clone()]
             .iter()
             .map(|entry| connection.full_path(&entry.path))
             .collect();
-        entries = rest;
-        for (entry, stat) in batch
-            .iter()
-            .zip(stats(connection, &full_paths, with_types)?)
-        {
-            match stat {
-                Some(stat) => drop(existing.insert(entry.path.clone(), stat)),
-                // A missing node has no descendants to ask about.
-                None => {
-                    let is_below =
-                        |later: &&SubtreeEntry| path::below(&entry.path, &later.path).is_some();
-                    entries = &entries[entries.iter().take_while(is_below).count()..];
-                }
+        for (at, stat) in batch.zip(stats(connection, &full_paths, with_types)?) {
+            if let Some(stat) = stat {
+                exists[at] = true;
+                on_existing(&entries[at], &stat)?;
+                continue;
             }
+            // A missing node has no descendants to ask about.
+            let is_below =
+                |later: &&SubtreeEntry| path::below(&entries[at].path, &later.path).is_some();
+            next += entries[next..].iter().take_while(is_below).count();
         }
     }
-    Ok(existing)
+    Ok(exists)
 }
 
 /// Fails if `entry` would overwrite a node with another lifetime. Without `is_known`, containers
