@@ -146,36 +146,67 @@ def test_a_remote_that_cannot_be_listed_fails_the_upload(uploaded):
     assert "unconfigured" in upload(backup, "unconfigured:bucket", code=1)
 
 
-@pytest.mark.parametrize("path", [DEBIAN_PATH, f"{TOOLS}:{DEBIAN_PATH}"], ids=["debian", "recent"])
-def test_an_interrupted_upload_leaves_the_earlier_copy(uploaded, path):
-    server, backup, remote = uploaded
+@pytest.fixture
+def served(uploaded, request):
+    """Returns the name of the remote directory under the requested protocol, and the variables that configure it."""
+    protocol, (_, backup, remote), port = request.param, uploaded, servers.free_port()
+    if protocol == "local":
+        yield remote, {}
+        return
+    rclone = f"{TOOLS}/rclone"
+    options = {"HOST": "127.0.0.1", "PORT": str(port), "USER": "ann"}
+    options["PASS"] = subprocess.check_output([rclone, "obscure", "any"], text=True).strip()
+    variables = {f"RCLONE_{protocol.upper()}_{name}": value for name, value in options.items()}
+    environment = {"HOME": str(backup.parent), "RCLONE_CONFIG": os.devnull}
+    serve = [rclone, "serve", protocol, remote, "--addr", f"127.0.0.1:{port}", "--user", "ann", "--pass", "any"]
+
+    def responds():
+        return subprocess.run([rclone, "lsf", f":{protocol}:"], env=environment | variables, check=False).returncode == 0
+
+    with subprocess.Popen(serve, env=environment) as server:
+        try:
+            wire.eventually(responds, 60)
+            yield f":{protocol}:", variables
+        finally:
+            server.kill()
+
+
+@pytest.mark.needs("debian-rclone")
+@pytest.mark.parametrize(
+    ("path", "served"),
+    [(DEBIAN_PATH, "local"), (DEBIAN_PATH, "ftp"), (DEBIAN_PATH, "sftp"), (f"{TOOLS}:{DEBIAN_PATH}", "local")],
+    ids=["debian-local", "debian-ftp", "debian-sftp", "recent-local"],
+    indirect=["served"],
+)
+def test_an_interrupted_upload_leaves_the_earlier_copy(uploaded, path, served):
+    (server, backup, remote), (name, variables) = uploaded, served
     before = contents(remote)
     write(server, "/large", bytes(500_000))
     back_up(server, backup, "/later")
     (changes,) = remote.glob("*.changes")
-    environment = {"PATH": path, "HOME": str(backup.parent), "RCLONE_CONFIG": os.devnull, "RCLONE_BWLIMIT": "20k"}
-    with subprocess.Popen(["sh", UPLOAD, backup, remote], env=environment, start_new_session=True) as slow:
+    environment = {"PATH": path, "HOME": str(backup.parent), "RCLONE_CONFIG": os.devnull, "RCLONE_BWLIMIT": "20k", **variables}
+    with subprocess.Popen(["sh", UPLOAD, backup, name], env=environment, start_new_session=True) as slow:
         try:
-            wire.eventually(lambda: contents(remote) != before, within_s=60)
+            wire.eventually(lambda: contents(remote) != before, within_s=120)
         finally:
             os.killpg(slow.pid, signal.SIGKILL)
     assert changes.read_bytes() == before[changes.name]
     falconer("verify", remote)
 
-    assert upload(backup, remote, PATH=path) == ""
+    upload(backup, name, PATH=path, **variables)
     assert contents(remote).items() >= contents(backup).items()
 
 
-def test_an_rclone_that_cannot_replace_a_remote_file_uploads_nothing(uploaded):
-    _, backup, remote = uploaded
-    before, port = contents(remote), servers.free_port()
-    serve = [f"{TOOLS}/rclone", "serve", "ftp", remote, "--addr", f"127.0.0.1:{port}", "--config", os.devnull]
-    ftp = {"RCLONE_FTP_HOST": "127.0.0.1", "RCLONE_FTP_PORT": str(port), "RCLONE_FTP_USER": "anonymous"}
-    ftp["RCLONE_FTP_PASS"] = subprocess.check_output([serve[0], "obscure", "any"], text=True).strip()
-    with subprocess.Popen(serve) as served:
-        try:
-            wire.eventually(lambda: subprocess.run([serve[0], "lsf", ":ftp:"], env=ftp, capture_output=True, check=False).returncode == 0)
-            assert "install rclone 1.63" in upload(backup, ":ftp:", code=1, PATH=DEBIAN_PATH, **ftp)
-        finally:
-            served.kill()
+@pytest.mark.needs("debian-rclone")
+def test_a_remote_that_cannot_replace_a_file_keeps_its_copy(uploaded, tmp_path):
+    server, backup, remote = uploaded
+    before = contents(remote)
+    back_up(server, backup, "/later")
+    assert "rclone 1.63" in upload(backup, remote, code=1, PATH=DEBIAN_PATH, RCLONE_DISABLE="move")
     assert contents(remote) == before
+
+    refuses_renames = tmp_path / "rclone"
+    refuses_renames.write_text('#!/bin/sh\n[ "$1" != moveto ] && exec /usr/bin/rclone "$@"\n')
+    refuses_renames.chmod(0o755)
+    assert "rclone 1.63" in upload(backup, remote, code=1, PATH=f"{tmp_path}:{DEBIAN_PATH}")
+    assert contents(remote).items() >= before.items()

@@ -91,6 +91,7 @@ PREREQUISITES = {
     "locked-rings": Prerequisite(locks_rings, "use a kernel that counts io_uring as locked memory, such as Linux 6.18"),
     "ipv6": Prerequisite(has_ipv6, "give the loopback interface the address ::1"),
     "jdk": programs("java", "javac", package="jdk"),
+    "junit": Prerequisite(Path("/usr/share/java/junit-jupiter-engine.jar").exists, "run .ci/install junit"),
     "zookeeper": Prerequisite(
         lambda: servers.CLASSPATH and shutil.which("java"),
         "run .ci/install jdk zookeeper, and set ZOOKEEPER_CLASSPATH=$PWD/target/zookeeper/jars",
@@ -102,6 +103,7 @@ PREREQUISITES = {
     "chromium": programs("chromium", "chromedriver", package="chromium"),
     "btrfs": programs("mkfs.btrfs", package="btrfs"),
     "rclone": programs("rclone", package="rclone", path=OBJECT_STORE_TOOLS),
+    "debian-rclone": programs("/usr/bin/rclone", package="rclone"),
     "minio": programs("minio", package="minio", path=str(TARGET / "minio/bin")),
     "clickhouse": Prerequisite(lambda: importlib.util.find_spec("chdb"), "run .ci/install clickhouse"),
     "clickhouse-server": programs("/usr/sbin/clickhouse-server", package="clickhouse-server"),

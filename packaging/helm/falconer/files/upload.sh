@@ -111,13 +111,20 @@ upload_directly() {
     rclone copyto "$work/coverage.json" "${copy}coverage.json" --ignore-times
 }
 
+refuse_old_rclone() {
+    echo "error: cannot replace a file on $remote atomically, so the copy there stays at its earlier state." \
+        "This remote may need rclone 1.63 or later (https://rclone.org/install/)" >&2
+    exit 1
+}
+
 # Copies the file $1 to a temporary name, and renames it to $2. Without --no-check-dest, rclone would first delete the file of that name.
 replace_file() {
     rclone copyto "$1" "$copy$2.$$.partial" --local-no-check-updated
-    rclone moveto "$copy$2.$$.partial" "$copy$2" --no-check-dest
+    # OpenSSH refuses the rename of an old rclone if the name exists.
+    rclone moveto "$copy$2.$$.partial" "$copy$2" --no-check-dest --retries 1 || refuse_old_rclone
 }
 
-# Uploads to a local directory for an rclone that overwrites files in place.
+# Uploads for an rclone that may overwrite files in place.
 upload_by_renaming() {
     list "$copy" --include '/*.partial' --files-only >"$work/leftovers"
     while read -r name <&3; do
@@ -137,15 +144,14 @@ upload_by_renaming() {
 # Sets `upload` to the function with which an interruption cannot truncate a file of the copy.
 choose_upload() {
     rclone backend features "$remote" >"$work/features"
-    # The key PartialUploads appeared in rclone 1.63, together with uploads under a temporary name. An object store needs none.
-    if grep -q -e '"PartialUploads":' -e '"BucketBased": true' "$work/features"; then
+    # The key PartialUploads appeared in rclone 1.63, together with uploads under a temporary name. An object store needs none. Nor does a
+    # remote such as Google Drive, where a rename would leave two files of one name.
+    if grep -q -e '"PartialUploads":' -e '"BucketBased": true' -e '"DuplicateFiles": true' "$work/features"; then
         upload=upload_directly
-    elif grep -q '"IsLocal": true' "$work/features"; then
+    elif grep -q '"Move": true' "$work/features"; then
         upload=upload_by_renaming
     else
-        echo "error: this rclone cannot replace a file on $remote atomically, so an interrupted upload would damage the copy." \
-            "Nothing was uploaded; install rclone 1.63 or later (https://rclone.org/install/)" >&2
-        exit 1
+        refuse_old_rclone
     fi
 }
 
