@@ -9,7 +9,7 @@ pub mod duration;
 pub mod escape;
 pub mod machine;
 pub mod memory;
-mod password_options;
+pub mod password_options;
 pub mod process;
 pub mod table;
 pub mod topology;

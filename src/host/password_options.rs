@@ -21,7 +21,7 @@ const KEY_ENDS: [&str; 2] = ["password", "digest"];
 
 /// Returns the offset at which a password starts in `word`, which follows `previous`. The password
 /// may extend to the end of the word. A word may be a whole command, as after `sh -c`.
-pub(crate) fn password_start(previous: &[u8], word: &[u8]) -> Option<usize> {
+pub fn password_start(previous: &[u8], word: &[u8]) -> Option<usize> {
     let mut previous = previous;
     let mut offset = 0;
     for part in word.split(u8::is_ascii_whitespace) {
