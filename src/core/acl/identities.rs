@@ -1,7 +1,8 @@
 //! A client's identities, indexed for fast comparison with long ACLs, and a per-request cache of
 //! ACL results. `auth` evaluates the ACLs.
 
-use super::AuthConfig;
+use super::{AuthConfig, ParsedAcl};
+use falconer_auth::digest_user::shown_user;
 use falconer_wire::jute::{self, JuteReader, Malformed};
 use falconer_wire::record::{Acl, AuthId};
 use std::cell::{Cell, OnceCell, RefCell};
@@ -115,7 +116,7 @@ impl Identities {
             return String::new();
         };
         let id = if scheme == "digest" {
-            id.split(':').next().unwrap_or_default()
+            shown_user(id)
         } else {
             id
         };
@@ -180,18 +181,29 @@ pub struct AclResultCache {
 impl AclResultCache {
     /// Like [`super::permits`], with caching.
     pub fn permits(&self, config: &AuthConfig, acl: &[Acl], need: i32, ids: &Identities) -> bool {
-        if acl.len() <= UNCACHED_ACL_ENTRIES_MAX {
-            return super::permits(config, acl, need, ids);
+        self.permits_parsed(config, ParsedAcl::unparsed(acl), need, ids)
+    }
+
+    /// Like [`AclResultCache::permits`], without parsing `ip` entries again.
+    pub(crate) fn permits_parsed(
+        &self,
+        config: &AuthConfig,
+        acl: ParsedAcl<'_>,
+        need: i32,
+        ids: &Identities,
+    ) -> bool {
+        if acl.entries.len() <= UNCACHED_ACL_ENTRIES_MAX {
+            return acl.permits(config, need, ids);
         }
         let compare = || {
-            self.compared.set(self.compared.get() + acl.len());
-            super::permits(config, acl, need, ids)
+            self.compared.set(self.compared.get() + acl.entries.len());
+            acl.permits(config, need, ids)
         };
         *self
             .long
             .get_or_init(RefCell::default)
             .borrow_mut()
-            .entry((acl.as_ptr() as usize, need))
+            .entry((acl.entries.as_ptr() as usize, need))
             .or_insert_with(compare)
     }
 

@@ -2,23 +2,28 @@
 //! built-in schemes world, auth, digest, ip and super.
 
 pub mod identities;
+pub(crate) mod networks;
 mod passwords;
 pub(crate) mod root_acl;
 pub mod schemes;
+pub(crate) mod validated;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use falconer_auth::digest::same_secret;
 use falconer_auth::digest::{self, DigestAlgorithm};
+use falconer_auth::digest_user::shown_user;
 use falconer_wire::limits::{ACL_BYTES_MAX, ACL_ENTRIES_MAX};
 use falconer_wire::record::{Acl, AuthId};
 use falconer_wire::txn::AclRef;
 use identities::{DIGEST_ALIAS, Identities};
+use networks::{AclNetworks, Network};
 use passwords::decoded_spellings;
 use schemes::AuthSchemes;
 use smallvec::SmallVec;
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
+use std::sync::Arc;
 
 /// Permission bits, as on the wire.
 pub mod perm {
@@ -60,9 +65,11 @@ impl AuthConfig {
         })
     }
 
-    /// Returns whether an `auth` entry expands to identities of this scheme.
-    fn authenticates(&self, scheme: &str) -> bool {
-        matches!(scheme, "digest" if self.digest_enabled) || self.schemes.authenticates(scheme)
+    /// Returns the identities that an `auth` entry expands to.
+    fn users<'a>(&self, ids: &'a Identities) -> impl Iterator<Item = &'a AuthId> {
+        ids.list().iter().filter(move |id| {
+            (id.scheme == "digest" && self.digest_enabled) || self.schemes.authenticates(&id.scheme)
+        })
     }
 }
 
@@ -116,6 +123,37 @@ pub fn permits(config: &AuthConfig, acl: &[Acl], need: i32, ids: &Identities) ->
             .any(|entry| entry.perms & need != 0 && matches(config, entry, ids))
 }
 
+/// An ACL, with its `ip` entries if they have been parsed.
+#[derive(Clone, Copy)]
+pub(crate) struct ParsedAcl<'a> {
+    pub entries: &'a [Acl],
+    pub networks: Option<&'a AclNetworks>,
+}
+
+impl<'a> ParsedAcl<'a> {
+    pub(crate) fn unparsed(entries: &'a [Acl]) -> ParsedAcl<'a> {
+        ParsedAcl {
+            entries,
+            networks: None,
+        }
+    }
+
+    /// Like [`permits`].
+    fn permits(self, config: &AuthConfig, need: i32, ids: &Identities) -> bool {
+        let Some(networks) = self.networks else {
+            return permits(config, self.entries, need, ids);
+        };
+        let has_address = |address| networks.permit(address, need);
+        let has_identity = |entry: &Acl| {
+            entry.scheme != "ip" && entry.perms & need != 0 && matches(config, entry, ids)
+        };
+        config.skip_acl
+            || ids.is_super()
+            || ids.address().is_some_and(has_address)
+            || self.entries.iter().any(has_identity)
+    }
+}
+
 /// Whether the client is an operator: the super user, or an identity that one entry of the stored
 /// root ACL gives all permissions. Only an operator can add such an entry (`root_acl`).
 pub fn is_owner(root: &[Acl], ids: &Identities) -> bool {
@@ -138,48 +176,7 @@ fn matches(config: &AuthConfig, entry: &Acl, ids: &Identities) -> bool {
 
 /// Returns whether an IPv4 or IPv6 address matches `addr` or `addr/bits`.
 pub fn ip_matches(address: IpAddr, wanted: &str) -> bool {
-    let Some((network, bits)) = parse_cidr(wanted) else {
-        return false;
-    };
-    match (address, network) {
-        (IpAddr::V4(a), IpAddr::V4(n)) => {
-            (a.to_bits() ^ n.to_bits())
-                .checked_shr(32 - bits)
-                .unwrap_or(0)
-                == 0
-        }
-        (IpAddr::V6(a), IpAddr::V6(n)) => {
-            (a.to_bits() ^ n.to_bits())
-                .checked_shr(128 - bits)
-                .unwrap_or(0)
-                == 0
-        }
-        _ => false,
-    }
-}
-
-fn parse_cidr(text: &str) -> Option<(IpAddr, u32)> {
-    let (address, bits) = match text.split_once('/') {
-        Some((address, bits)) => (address, Some(bits)),
-        None => (text, None),
-    };
-    let address = match parse_ipv4(address) {
-        Some(address) => IpAddr::V4(address),
-        None => IpAddr::V6(address.parse().ok()?),
-    };
-    let width = if address.is_ipv4() { 32 } else { 128 };
-    let bits = bits.map_or(Some(width), |bits| bits.parse().ok())?;
-    (bits <= width).then_some((address, bits))
-}
-
-/// Like ZooKeeper, reads each part as a decimal integer, so `127.000.000.001` is valid.
-fn parse_ipv4(text: &str) -> Option<Ipv4Addr> {
-    let mut parts = text.split('.');
-    let mut octets = [0; 4];
-    for octet in &mut octets {
-        *octet = u8::try_from(parts.next()?.parse::<i32>().ok()?).ok()?;
-    }
-    parts.next().is_none().then_some(octets.into())
+    Network::parse(wanted).is_some_and(|network| network.contains(address))
 }
 
 /// Returns the id for `addauth digest`: the text before the first colon, a colon, and
@@ -272,11 +269,7 @@ pub fn fix_acl<'a>(
         match entry.scheme {
             "world" if entry.id == "anyone" => fixed.push(entry),
             "auth" => {
-                let authenticated = ids
-                    .list()
-                    .iter()
-                    .filter(|id| config.authenticates(&id.scheme));
-                fixed.extend(authenticated.map(|id| AclRef {
+                fixed.extend(config.users(ids).map(|id| AclRef {
                     perms: entry.perms,
                     scheme: &id.scheme,
                     id: &id.id,
@@ -285,12 +278,12 @@ pub fn fix_acl<'a>(
                     return Err(AclError::Invalid);
                 }
             }
-            "ip" if parse_cidr(entry.id).is_some() => fixed.push(entry),
+            "ip" if Network::parse(entry.id).is_some() => fixed.push(entry),
             "digest" if config.digest_enabled && is_digest_id(entry.id) => fixed.push(entry),
             scheme if config.schemes.is_valid(scheme, entry.id) => fixed.push(entry),
             _ => return Err(AclError::Invalid),
         }
-        bytes += stored_bytes(&fixed[before..]);
+        bytes += stored_bytes(fixed[before..].iter().copied());
         if bytes > config.acl_bytes_max {
             return Err(AclError::TooLong);
         }
@@ -306,10 +299,31 @@ fn by_content<'a>(entry: &AclRef<'a>) -> (u32, &'a str, &'a str) {
     (entry.perms, entry.scheme, entry.id)
 }
 
+/// A validated ACL. `None` is the open one.
+pub type StoredAcl = Option<Arc<[Acl]>>;
+
+pub(crate) fn to_owned(acl: &[AclRef<'_>]) -> Arc<[Acl]> {
+    let owned = acl.iter().map(|entry| Acl {
+        perms: entry.perms as i32,
+        scheme: entry.scheme.into(),
+        id: entry.id.into(),
+    });
+    owned.collect()
+}
+
+/// Returns the entries in the form of a transaction.
+pub(crate) fn borrowed(acl: &[Acl]) -> impl Iterator<Item = AclRef<'_>> {
+    acl.iter().map(|entry| AclRef {
+        perms: entry.perms as u32,
+        scheme: &entry.scheme,
+        id: &entry.id,
+    })
+}
+
 /// Returns the approximate size of an ACL in a transaction.
-pub fn stored_bytes(acl: &[AclRef<'_>]) -> usize {
+pub(crate) fn stored_bytes<'a>(acl: impl IntoIterator<Item = AclRef<'a>>) -> usize {
     const ENTRY: usize = 32;
-    acl.iter()
+    acl.into_iter()
         .map(|entry| ENTRY + entry.scheme.len() + entry.id.len())
         .sum()
 }
@@ -325,12 +339,12 @@ pub fn acl_bytes(acl: &[Acl]) -> usize {
 /// Java's `id.split(":").length == 2`: trailing empty parts do not count.
 fn is_digest_id(id: &str) -> bool {
     let trimmed = id.trim_end_matches(':');
-    !trimmed.is_empty() && trimmed.split(':').count() == 2
+    memchr::memchr_iter(b':', trimmed.as_bytes()).count() == 1
 }
 
 /// Hides the hash of a digest id as `user:x`, for clients without ADMIN permission on the node.
 pub fn redacted(id: &str) -> String {
-    format!("{}:x", id.split(':').next().unwrap_or(""))
+    format!("{}:x", shown_user(id))
 }
 
 /// Returns whether `acl` is the default open ACL.
@@ -407,6 +421,44 @@ mod tests {
                 expected,
                 "{address} {wanted}"
             );
+        }
+    }
+
+    #[test]
+    fn parsed_networks_give_the_same_verdicts_as_their_text() {
+        let entries = [
+            acl(1, "ip", "10.1.0.0/16"),
+            acl(2, "ip", "10.1.2.3"),
+            acl(3, "ip", "fe80::/10"),
+            acl(3, "ip", "invalid"),
+            acl(2, "digest", "bob:h"),
+            acl(4, "world", "anyone"),
+        ];
+        let clients = [
+            ids([("ip", "10.1.2.3")]),
+            ids([("ip", "10.1.9.9"), ("digest", "bob:h")]),
+            ids([("ip", "fe80::1")]),
+            ids([("ip", "10.2.0.1"), ("super", "")]),
+            ids([("ip", "invalid")]),
+        ];
+        for subset in 0..1 << entries.len() {
+            let chosen = (0..entries.len()).filter(|at| subset >> at & 1 == 1);
+            let list: Vec<Acl> = chosen.map(|at| entries[at].clone()).collect();
+            let networks = AclNetworks::of(&list);
+            let parsed = ParsedAcl {
+                entries: &list,
+                networks: networks.as_ref(),
+            };
+            for (skip_acl, need) in (0..16).map(|bits| (bits >= 8, bits % 8)) {
+                let config = AuthConfig { skip_acl, ..CONFIG };
+                for client in &clients {
+                    assert_eq!(
+                        parsed.permits(&config, need, client),
+                        permits(&config, &list, need, client),
+                        "{list:?} {need} {client:?}"
+                    );
+                }
+            }
         }
     }
 

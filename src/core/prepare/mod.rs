@@ -15,24 +15,22 @@ pub use outcome::{PlannedChange, PrepareOutcome};
 
 use crate::acl::identities::{AclResultCache, Identities};
 use crate::acl::root_acl;
-use crate::acl::{self, AclError, AuthConfig, perm};
+use crate::acl::validated::ValidatedAcls;
+use crate::acl::{self, AclError, AuthConfig, StoredAcl, perm};
 use crate::cost;
 use crate::keeper::WriteRules;
 use crate::tree::owner::{NodeOwner, TTL_MS_MAX, is_session};
-use crate::tree::{AclId, TreeView, is_acl, path as paths};
+use crate::tree::{AclId, QuotaRoot, TreeView, path as paths};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::limits::TXN_GROWTH_BYTES_MAX;
-use falconer_wire::record::Acl;
 use falconer_wire::request::{self as wire, AclList, Request, opcode};
 use falconer_wire::zxid::Zxid;
 use lookups::{ChangeLookups, NodeLookup, ShardLookups};
-use outcome::StoredAcl;
 use overlay::{AclView, NodeView, Overlay, OverlayKey};
 use quota::{FreedQuota, QuotaDelta, QuotaEnforcer};
 use std::borrow::Cow;
 use std::iter::repeat_n;
-use std::sync::Arc;
 
 /// Settings that affect validation.
 #[derive(Clone, Debug, Default)]
@@ -132,6 +130,7 @@ pub struct Preparer {
     pub config: PrepareConfig,
     pub overlay: Overlay,
     pub quotas: QuotaEnforcer,
+    acls: ValidatedAcls,
     /// Weight removed so far by recursive removals in the current multi.
     pub(crate) weight_removed: usize,
     /// The earliest time of the next warning.
@@ -225,9 +224,9 @@ impl Preparer {
         if matches!(acl, AclView::Interned(AclId::OPEN)) {
             return Ok(());
         }
-        let allowed = context.acl_cache.permits(
+        let allowed = context.acl_cache.permits_parsed(
             &self.config.auth,
-            acl.list(context.state),
+            acl.parsed(context.state),
             need,
             context.ids,
         );
@@ -242,13 +241,25 @@ impl Preparer {
         acl::is_owner(root.acl.list(context.state), context.ids)
     }
 
-    fn fix_acl<'r>(
+    #[inline]
+    fn fix_acl(
         &mut self,
-        context: &RequestContext<'r>,
-        list: &AclList<'r>,
-    ) -> Result<StoredAcl<'r>, Code> {
+        context: &RequestContext<'_>,
+        list: &AclList<'_>,
+    ) -> Result<StoredAcl, Code> {
         if list.is_open() {
             return Ok(None);
+        }
+        self.fix_closed_acl(context, list)
+    }
+
+    fn fix_closed_acl(
+        &mut self,
+        context: &RequestContext<'_>,
+        list: &AclList<'_>,
+    ) -> Result<StoredAcl, Code> {
+        if let Some(known) = self.acls.get(&self.config.auth, list, context.ids) {
+            return Ok(known);
         }
         if let Some(at) = list.null_id_at() {
             let before = acl::fix_acl(&self.config.auth, list.iter().take(at), context.ids);
@@ -258,7 +269,8 @@ impl Preparer {
                 Code::INVALID_ACL
             });
         }
-        let fixed = acl::fix_acl(&self.config.auth, list.iter(), context.ids).map_err(|bad| {
+        let fixed = self.acls.validate(&self.config.auth, list, context.ids);
+        fixed.map_err(|bad| {
             if bad == AclError::TooLong {
                 self.warn(
                     context,
@@ -266,8 +278,7 @@ impl Preparer {
                 );
             }
             Code::INVALID_ACL
-        })?;
-        Ok((!acl::is_open(&fixed)).then_some(fixed))
+        })
     }
 
     /// Discards all proposals, after a change of leadership.
@@ -410,8 +421,9 @@ impl Preparer {
             nodes: 1,
             bytes: data_bytes as i64,
         };
-        self.check_quota(context, &path, growth)?;
-        self.grow(context, &path, growth);
+        if let Some(quota) = self.check_quota(context, &path, growth)? {
+            self.quotas.add(context, quota, growth);
+        }
         let owner = owner.raw();
         parent.creates = if falconer_wire::mutant!(SequenceFromChildCount) {
             parent.num_children
@@ -421,19 +433,6 @@ impl Preparer {
         parent.num_children += 1;
         parent.pzxid = context.zxid;
         let parent_creates = parent.creates;
-        // The parent keeps its ACL interned until this change is applied, and the child does from
-        // then on.
-        let is_inherited = acl.as_ref().is_some_and(|acl| {
-            is_acl(
-                parent.acl.list(context.state),
-                acl.iter().map(|a| (a.perms as i32, a.scheme, a.id)),
-            )
-        });
-        let acl_view = if is_inherited {
-            parent.acl.clone()
-        } else {
-            proposed_acl(&acl)
-        };
         self.overlay
             .set_keyed(parent_key, context.zxid, Some(parent));
         let node = NodeView {
@@ -448,7 +447,7 @@ impl Preparer {
             owner,
             mtime_ms: context.time_ms,
             data_bytes,
-            acl: acl_view,
+            acl: AclView::proposed(&acl),
         };
         self.overlay.set_keyed(key, context.zxid, Some(node));
         let with_stat = op != opcode::CREATE;
@@ -563,7 +562,7 @@ impl Preparer {
             let bytes = self
                 .view(context, path)
                 .map_or(0, |node| node.data_bytes as i64);
-            self.grow(
+            self.quotas.add_at(
                 context,
                 path,
                 QuotaDelta {
@@ -592,9 +591,11 @@ impl Preparer {
             nodes: 0,
             bytes: data_bytes as i64 - node.data_bytes as i64,
         };
-        self.check_quota(context, path, growth)?;
+        let quota = self.check_quota(context, path, growth)?;
         node.version = check_version(node.version, version)?;
-        self.grow(context, path, growth);
+        if let Some(quota) = quota {
+            self.quotas.add(context, quota, growth);
+        }
         node.mzxid = context.zxid;
         node.mtime_ms = context.time_ms;
         node.data_bytes = data_bytes;
@@ -612,22 +613,18 @@ impl Preparer {
         self.config.enforce_quota && state.has_quotas()
     }
 
-    fn check_quota(
+    /// Returns the quota that the caller must add `growth` to, if it proposes the change.
+    #[inline]
+    fn check_quota<'s>(
         &mut self,
-        context: &RequestContext<'_>,
+        context: &RequestContext<'s>,
         path: &str,
         growth: QuotaDelta,
-    ) -> Result<(), Code> {
+    ) -> Result<Option<&'s QuotaRoot>, Code> {
         if self.enforces_quotas(context.state) {
             self.quotas.check(context, path, growth)
         } else {
-            Ok(())
-        }
-    }
-
-    fn grow(&mut self, context: &RequestContext<'_>, path: &str, growth: QuotaDelta) {
-        if self.enforces_quotas(context.state) {
-            self.quotas.proposed(context, path, growth);
+            Ok(None)
         }
     }
 
@@ -646,16 +643,19 @@ impl Preparer {
         node.aversion = check_version(node.aversion, version)?;
         if path == paths::ROOT
             && !self.is_owner(context)
-            && let Some(requested) = &mut acl
-            && root_acl::withhold_operator_rights(requested, node.acl.list(context.state))
+            && let Some(stored) = &mut acl
         {
-            self.warn(
-                context,
-                "the ACL of / was set by a client that is not an operator; its new entries grant \
-                 no operator rights",
-            );
+            let mut requested = acl::borrowed(stored).collect();
+            if root_acl::withhold_operator_rights(&mut requested, node.acl.list(context.state)) {
+                *stored = acl::to_owned(&requested);
+                self.warn(
+                    context,
+                    "the ACL of / was set by a client that is not an operator; its new entries \
+                     grant no operator rights",
+                );
+            }
         }
-        node.acl = proposed_acl(&acl);
+        node.acl = AclView::proposed(&acl);
         let aversion = node.aversion;
         self.overlay.set(path, context.zxid, Some(node));
         Ok(PlannedChange::SetAcl {
@@ -838,18 +838,6 @@ fn as_in_multi(request: Request<'_>) -> Request<'_> {
         Request::CreateTtl(create, _) if !create.mode.has_ttl() => Request::Create(create),
         other => other,
     }
-}
-
-fn proposed_acl(acl: &StoredAcl<'_>) -> AclView {
-    let Some(list) = acl else {
-        return AclView::Interned(AclId::OPEN);
-    };
-    let owned = list.iter().map(|a| Acl {
-        perms: a.perms as i32,
-        scheme: a.scheme.into(),
-        id: a.id.into(),
-    });
-    AclView::Proposed(Arc::from_iter(owned))
 }
 
 /// Validates a create mode against its opcode: TTL nodes need createTTL and the feature enabled,

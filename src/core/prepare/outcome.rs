@@ -1,6 +1,6 @@
 //! The result of validating a write, and its conversion to a transaction.
 
-use crate::acl;
+use crate::acl::{self, StoredAcl};
 use crate::tree::path as paths;
 use falconer_wire::code::Code;
 use falconer_wire::txn::{AclRef, Change, Op};
@@ -11,7 +11,7 @@ pub enum PlannedChange<'r> {
     Create {
         path: Cow<'r, str>,
         data: Option<&'r [u8]>,
-        acl: StoredAcl<'r>,
+        acl: StoredAcl,
         owner: i64,
         parent_creates: u32,
         with_stat: bool,
@@ -26,7 +26,7 @@ pub enum PlannedChange<'r> {
     },
     SetAcl {
         path: Cow<'r, str>,
-        acl: StoredAcl<'r>,
+        acl: StoredAcl,
         aversion: i32,
     },
     Check,
@@ -41,14 +41,20 @@ pub enum PlannedChange<'r> {
     DeleteSkipped,
 }
 
-/// `None` is the open ACL.
-pub(super) type StoredAcl<'r> = Option<Vec<AclRef<'r>>>;
+/// Returns the ACL in its transaction form.
+#[inline]
+fn acl_in_txn(acl: &StoredAcl) -> Option<Vec<AclRef<'_>>> {
+    acl.as_ref().map(|list| acl::borrowed(list).collect())
+}
 
 impl PlannedChange<'_> {
     /// Returns an upper bound on the change's size in a transaction.
     pub(super) fn bytes_max(&self) -> usize {
         const FIXED: usize = 128;
-        let of_acl = |acl: &StoredAcl<'_>| acl.as_ref().map_or(0, |list| acl::stored_bytes(list));
+        let of_acl = |acl: &StoredAcl| {
+            acl.as_ref()
+                .map_or(0, |list| acl::stored_bytes(acl::borrowed(list)))
+        };
         FIXED
             + match self {
                 PlannedChange::Create {
@@ -90,7 +96,7 @@ impl PlannedChange<'_> {
                 path,
                 path_hash: paths::hash(path),
                 data: *data,
-                acl: acl.clone(),
+                acl: acl_in_txn(acl),
                 owner: *owner,
                 parent_creates: *parent_creates,
                 with_stat: *with_stat,
@@ -116,7 +122,7 @@ impl PlannedChange<'_> {
             } => Change::SetAcl {
                 path,
                 path_hash: paths::hash(path),
-                acl: acl.clone(),
+                acl: acl_in_txn(acl),
                 aversion: *aversion,
             },
             PlannedChange::Check => Change::Check,

@@ -3,6 +3,7 @@
 
 use super::lookups::AppliedChanges;
 use super::removals::BulkRemovals;
+use crate::acl::{ParsedAcl, StoredAcl};
 use crate::id_map::IdMap;
 use crate::tree::owner::NodeOwner;
 use crate::tree::{AclId, NodeRef, TreeView};
@@ -25,10 +26,19 @@ pub enum AclView {
 }
 
 impl AclView {
+    pub(super) fn proposed(acl: &StoredAcl) -> AclView {
+        acl.clone()
+            .map_or(AclView::Interned(AclId::OPEN), AclView::Proposed)
+    }
+
     pub fn list<'a>(&'a self, state: &'a TreeView) -> &'a [Acl] {
+        self.parsed(state).entries
+    }
+
+    pub(super) fn parsed<'a>(&'a self, state: &'a TreeView) -> ParsedAcl<'a> {
         match self {
-            AclView::Interned(id) => state.acl(*id),
-            AclView::Proposed(list) => list,
+            AclView::Interned(id) => state.parsed_acl(*id),
+            AclView::Proposed(list) => ParsedAcl::unparsed(list),
         }
     }
 }

@@ -5,10 +5,11 @@
 //! node is applied. The `TreeState` maintains the stats nodes.
 
 use super::RequestContext;
-use crate::tree::TreeView;
+use crate::tree::{QuotaRoot, QuotaValues, TreeView};
 use falconer_wire::code::Code;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 /// Minimum interval between warnings about exceeded quotas, over all quotas.
 const WARN_EVERY_MS: i64 = 1000;
@@ -34,17 +35,27 @@ impl QuotaDelta {
     }
 }
 
+/// The contents of one quota's nodes in one version of the tree.
+struct ParsedQuota {
+    /// Only the versions of one tree share this allocation, so with `applied` it identifies one.
+    top: Arc<str>,
+    applied: Zxid,
+    limits_and_usage: Option<(QuotaValues, QuotaValues)>,
+}
+
 /// Tracks the proposed but unapplied growth of subtrees with a quota, and checks writes against it.
 #[derive(Default)]
 pub struct QuotaEnforcer {
-    sums: BTreeMap<Box<str>, QuotaDelta>,
+    sums: BTreeMap<Arc<str>, QuotaDelta>,
     /// In zxid order.
-    order: VecDeque<(Zxid, Box<str>, QuotaDelta)>,
+    order: VecDeque<(Zxid, Arc<str>, QuotaDelta)>,
     /// Length of `order` when the current multi began.
     mark: usize,
     next_warning_ms: i64,
     /// Rejected writes since startup, by first component of the quota's path.
     refused: BTreeMap<String, u64>,
+    /// The writes of a batch are validated against the same version, and mostly the same quota.
+    last_parsed: Option<ParsedQuota>,
 }
 
 /// The usage freed by a bulk deletion, by quota root.
@@ -72,26 +83,52 @@ impl QuotaEnforcer {
         }
     }
 
+    /// Like [`TreeView::limits_and_usage`], without parsing the same nodes again.
+    fn limits_and_usage(
+        &mut self,
+        state: &TreeView,
+        quota: &QuotaRoot,
+    ) -> Option<(QuotaValues, QuotaValues)> {
+        if let Some(last) = &self.last_parsed
+            && last.applied == state.applied()
+            && Arc::ptr_eq(&last.top, quota.top())
+        {
+            debug_assert_eq!(last.limits_and_usage, state.limits_and_usage(quota));
+            return last.limits_and_usage;
+        }
+        let parsed = self.last_parsed.insert(ParsedQuota {
+            top: quota.top().clone(),
+            applied: state.applied(),
+            limits_and_usage: state.limits_and_usage(quota),
+        });
+        parsed.limits_and_usage
+    }
+
     /// Returns QUOTAEXCEEDED if `growth` at `path` exceeds a hard limit; exceeding a soft limit is
     /// only logged. As in ZooKeeper, a hard limit overrides the soft one, and a data change that
-    /// leaves the subtree over its limit is rejected even if it shrinks the node.
-    pub fn check(
+    /// leaves the subtree over its limit is rejected even if it shrinks the node. Otherwise returns
+    /// the quota whose usage would change, if there is one.
+    pub(super) fn check<'s>(
         &mut self,
-        context: &RequestContext<'_>,
+        context: &RequestContext<'s>,
         path: &str,
         growth: QuotaDelta,
-    ) -> Result<(), Code> {
-        let Some(quota) = context.state.quota(path) else {
-            return Ok(());
+    ) -> Result<Option<&'s QuotaRoot>, Code> {
+        if growth == QuotaDelta::default() {
+            return Ok(None);
+        }
+        let Some(quota) = context.state.quota_root(path) else {
+            return Ok(None);
+        };
+        let Some((limits, used)) = self.limits_and_usage(context.state, quota) else {
+            return Ok(None);
         };
         let proposed = self
             .sums
-            .get(quota.top)
+            .get(quota.top())
             .copied()
             .filter(|_| !falconer_wire::mutant!(QuotaIgnoresProposals))
             .unwrap_or_default();
-        let limits = quota.limits;
-        let used = quota.used;
         let checks = [
             (
                 "count",
@@ -117,15 +154,15 @@ impl QuotaEnforcer {
             let kind = if hard > -1 { "hard" } else { "soft" };
             if context.time_ms >= self.next_warning_ms {
                 self.next_warning_ms = context.time_ms + WARN_EVERY_MS;
-                tracing::warn!(path = %quota.top, resource = %what, usage = wanted, limit, %kind, "quota exceeded");
+                tracing::warn!(path = %quota.top(), resource = %what, usage = wanted, limit, %kind, "quota exceeded");
             }
             if hard > -1 {
-                let namespace = quota.top.split('/').nth(1).unwrap_or_default();
+                let namespace = quota.top().split('/').nth(1).unwrap_or_default();
                 *self.refused.entry(namespace.to_owned()).or_default() += 1;
                 return Err(Code::QUOTA_EXCEEDED);
             }
         }
-        Ok(())
+        Ok(Some(quota))
     }
 
     pub fn refused(&self) -> &BTreeMap<String, u64> {
@@ -140,19 +177,31 @@ impl QuotaEnforcer {
         };
     }
 
-    /// Records a proposed change at `path`.
-    pub fn proposed(&mut self, context: &RequestContext<'_>, path: &str, growth: QuotaDelta) {
-        if let Some(quota) = context.state.quota(path) {
-            self.sums.entry(quota.top.into()).or_default().add(growth);
-            self.order
-                .push_back((context.zxid, quota.top.into(), growth));
+    /// Records a proposed change below `quota`.
+    pub(super) fn add(
+        &mut self,
+        context: &RequestContext<'_>,
+        quota: &QuotaRoot,
+        growth: QuotaDelta,
+    ) {
+        let top = quota.top();
+        self.sums.entry(top.clone()).or_default().add(growth);
+        self.order.push_back((context.zxid, top.clone(), growth));
+    }
+
+    /// Records a proposed change at `path` that needs no check.
+    pub(super) fn add_at(&mut self, context: &RequestContext<'_>, path: &str, growth: QuotaDelta) {
+        if let Some(quota) = context.state.quota_root(path)
+            && self.limits_and_usage(context.state, quota).is_some()
+        {
+            self.add(context, quota, growth);
         }
     }
 
     /// Records a proposed bulk deletion.
     pub fn free(&mut self, context: &RequestContext<'_>, freed: FreedQuota<'_>) {
         for (top, growth) in freed.0 {
-            self.proposed(context, top, growth);
+            self.add_at(context, top, growth);
         }
     }
 
@@ -179,7 +228,7 @@ impl QuotaEnforcer {
         }
     }
 
-    fn subtract_pending(&mut self, top: Box<str>, growth: QuotaDelta) {
+    fn subtract_pending(&mut self, top: Arc<str>, growth: QuotaDelta) {
         let sum = self.sums.entry(top.clone()).or_default();
         sum.add(growth.minus());
         if *sum == QuotaDelta::default() {

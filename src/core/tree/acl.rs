@@ -7,6 +7,8 @@
 
 use super::index::SlotIndex;
 use super::slab::Slab;
+use crate::acl::ParsedAcl;
+use crate::acl::networks::AclNetworks;
 use falconer_wire::record::Acl;
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
@@ -37,6 +39,7 @@ const KEPT_IDS_END: u32 = 1 << 24;
 #[derive(Clone)]
 struct InternedAcl {
     list: Arc<[Acl]>,
+    networks: Option<AclNetworks>,
     /// Content hash for the digest. It is the same on every server, so clients can construct
     /// collisions.
     hash: u64,
@@ -73,6 +76,14 @@ impl AclLists {
 
     pub(super) fn get(&self, id: AclId) -> &[Acl] {
         &self.listed(id.0).list
+    }
+
+    pub(super) fn parsed(&self, id: AclId) -> ParsedAcl<'_> {
+        let acl = self.listed(id.0);
+        ParsedAcl {
+            entries: &acl.list,
+            networks: acl.networks.as_ref(),
+        }
     }
 
     /// Returns every ACL but the open one, or `None` if there may be more than `most`.
@@ -136,24 +147,25 @@ pub(super) struct AclTable {
     last: AclId,
     /// ACLs whose reference count reached zero. They may have been referenced again since.
     unused: Vec<u32>,
-    /// Memory used by all ACLs, as estimated by [`list_bytes`].
+    /// Memory used by all ACLs, as estimated by [`InternedAcl::memory_bytes`].
     bytes: usize,
     /// Budget for freeing. Every allocation adds to it, so that freeing keeps pace.
     allowance_bytes: isize,
 }
 
-/// Estimates the memory used by an ACL.
-fn list_bytes(list: &[Acl]) -> usize {
-    const TABLES: usize = 64;
-    TABLES
-        + list
-            .iter()
-            .map(|acl| {
-                size_of::<Acl>()
-                    + acl.scheme.len().next_multiple_of(8)
-                    + acl.id.len().next_multiple_of(8)
-            })
-            .sum::<usize>()
+impl InternedAcl {
+    /// Estimates the memory that the ACL uses.
+    fn memory_bytes(&self) -> usize {
+        const TABLES: usize = 64;
+        let entry_bytes = |acl: &Acl| {
+            size_of::<Acl>()
+                + acl.scheme.len().next_multiple_of(8)
+                + acl.id.len().next_multiple_of(8)
+        };
+        TABLES
+            + self.list.iter().map(entry_bytes).sum::<usize>()
+            + self.networks.as_ref().map_or(0, AclNetworks::memory_bytes)
+    }
 }
 
 fn world(perms: i32) -> Acl {
@@ -169,7 +181,7 @@ fn entry(acl: &Acl) -> AclEntryRef<'_> {
 }
 
 /// Returns whether `list` has exactly these entries.
-pub(crate) fn is_acl<'a>(list: &[Acl], entries: impl Iterator<Item = AclEntryRef<'a>>) -> bool {
+fn is_acl<'a>(list: &[Acl], entries: impl Iterator<Item = AclEntryRef<'a>>) -> bool {
     let mut rest = list.iter();
     entries
         .into_iter()
@@ -243,18 +255,16 @@ impl AclTable {
     }
 
     fn list(&mut self, lists: &mut AclLists, id: u32, list: Arc<[Acl]>, keyed_hash: u32) {
-        let hash = content_hash(list.iter().map(entry), 0);
-        let bytes = list_bytes(&list);
+        let acl = InternedAcl {
+            networks: AclNetworks::of(&list),
+            hash: content_hash(list.iter().map(entry), 0),
+            list,
+            keyed_hash,
+        };
+        let bytes = acl.memory_bytes();
         self.bytes += bytes;
         self.allowance_bytes += bytes as isize;
-        lists.set(
-            id,
-            Some(InternedAcl {
-                list,
-                hash,
-                keyed_hash,
-            }),
-        );
+        lists.set(id, Some(acl));
         self.by_content
             .insert(keyed_hash, id, |id| lists.listed(id).keyed_hash);
     }
@@ -332,13 +342,11 @@ impl AclTable {
                 continue;
             }
             self.refs.remove(id);
-            let InternedAcl {
-                list, keyed_hash, ..
-            } = lists.listed(id);
-            let freed = list_bytes(list);
+            let acl = lists.listed(id);
+            let freed = acl.memory_bytes();
             self.bytes -= freed;
             self.allowance_bytes -= freed as isize;
-            self.by_content.remove(*keyed_hash, id);
+            self.by_content.remove(acl.keyed_hash, id);
             lists.set(id, None);
         }
     }

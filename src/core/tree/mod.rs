@@ -56,7 +56,6 @@ mod versions;
 mod view;
 mod walk;
 
-pub(crate) use acl::is_acl;
 pub use acl::{AclId, PERMS_ALL};
 pub use apply::{ApplyOptions, ApplyOutput, ChangeKind, NodeChange, OpResult};
 pub use flip::BitFlip;
@@ -64,6 +63,7 @@ pub use heap::{PrefaultTask, set_huge_pages, set_prefaulter};
 pub(crate) use hints::NodeHints;
 pub use path_index::TOGETHER as PREFETCHED_TOGETHER;
 pub(crate) use prefetch::TxnPrefetcher;
+pub(crate) use quota::QuotaRoot;
 pub use quota::{Quota, QuotaValues};
 pub use replay::LogReplayer;
 pub(crate) use resolve::ChangePath;

@@ -11,6 +11,7 @@ use super::path_index::TOGETHER;
 use super::session::{SessionRecord, SessionStore};
 use super::totals::{DeferredTotals, SubtreeTotals};
 use super::{AclId, digest, path, quota};
+use crate::acl::ParsedAcl;
 use falconer_wire::record::{Acl, Stat};
 use falconer_wire::text;
 use falconer_wire::zxid::Zxid;
@@ -214,6 +215,11 @@ impl TreeView {
     /// Returns the ACL for an id taken from a node or from a change of the last transaction.
     pub fn acl(&self, id: AclId) -> &[Acl] {
         self.acls.get(id)
+    }
+
+    /// Like [`TreeView::acl`], in the form that is fastest to evaluate.
+    pub(crate) fn parsed_acl(&self, id: AclId) -> ParsedAcl<'_> {
+        self.acls.parsed(id)
     }
 
     /// Returns the number of znodes, including the four system nodes. ZooKeeper counts its root

@@ -1,6 +1,7 @@
 //! Lists in a request: validated once, and then iterated in place.
 
 use crate::jute::{JuteReader, Malformed};
+use crate::text;
 use crate::txn::AclRef;
 use std::borrow::Cow;
 
@@ -45,6 +46,11 @@ impl<'a> AclList<'a> {
         AclList::read(&mut JuteReader::new(raw))
     }
 
+    /// Returns the encoded vector, with its count.
+    pub fn encoded(&self) -> &'a [u8] {
+        self.raw
+    }
+
     /// Returns whether the encoding is identical to [`OPEN_ACL`], which nearly every client sends.
     #[inline]
     pub fn is_open(&self) -> bool {
@@ -83,11 +89,7 @@ impl<'a> AclList<'a> {
 /// Reads a string of a validated list. A null or non-UTF-8 string reads as empty.
 fn read_str_or_empty<'a>(r: &mut JuteReader<'a>) -> Option<&'a str> {
     let bytes = r.buffer().ok()?;
-    Some(
-        bytes
-            .and_then(|b| std::str::from_utf8(b).ok())
-            .unwrap_or(""),
-    )
+    Some(bytes.and_then(text::of).unwrap_or(""))
 }
 
 /// A validated list of strings, borrowed from its frame.

@@ -18,7 +18,7 @@ use crate::watch::{WatchKind, WatcherType, Watches, watch_bytes};
 use falconer_wire::code::Code;
 use falconer_wire::jute;
 use falconer_wire::limits::SMALL_SHARE;
-use falconer_wire::record::{Acl, Stat, event, xid as xids};
+use falconer_wire::record::{Stat, event, xid as xids};
 use falconer_wire::request::{Request, RequestDecodeError, WatchList, opcode};
 use falconer_wire::response;
 use falconer_wire::zxid::Zxid;
@@ -322,8 +322,11 @@ impl<'a> ReadContext<'a> {
         }
     }
 
-    fn permits(&self, acl: &[Acl], need: i32) -> bool {
-        self.verdicts.permits(self.auth, acl, need, self.ids)
+    /// Not inlined, so that reads of nodes with the open ACL stay short.
+    #[inline(never)]
+    fn permits(&self, acl: AclId, need: i32) -> bool {
+        let acl = self.state.parsed_acl(acl);
+        self.verdicts.permits_parsed(self.auth, acl, need, self.ids)
     }
 
     /// Looks up the node that a read names. As in ZooKeeper, the empty path also means the root.
@@ -333,7 +336,7 @@ impl<'a> ReadContext<'a> {
     }
 
     pub(crate) fn may_read(&self, node: NodeRef<'_>) -> bool {
-        node.acl_id() == AclId::OPEN || self.permits(self.state.acl(node.acl_id()), perm::READ)
+        node.acl_id() == AclId::OPEN || self.permits(node.acl_id(), perm::READ)
     }
 
     #[inline]
@@ -469,10 +472,10 @@ impl<'a> ReadContext<'a> {
     fn get_acl(&self, path: &str, out: &mut Vec<u8>) -> ReadResult {
         let node = self.find(path).ok_or(Code::NO_NODE)?;
         let acl = self.state.acl(node.acl_id());
-        if !self.permits(acl, perm::READ | perm::ADMIN) {
+        if !self.permits(node.acl_id(), perm::READ | perm::ADMIN) {
             return Err(Code::NO_AUTH);
         }
-        let is_admin = self.permits(acl, perm::ADMIN);
+        let is_admin = self.permits(node.acl_id(), perm::ADMIN);
         let joined = matches!(path, "" | path::ROOT).then(|| root_acl::as_requested(acl));
         let acl = joined.as_deref().unwrap_or(acl);
         jute::write_i32(out, acl.len() as i32);

@@ -8,11 +8,14 @@
 //! the digest excludes it. Usage is stored nowhere else, so snapshots carry it and all servers
 //! agree on it.
 
+mod values;
+
+pub use values::QuotaValues;
+
 use super::nodes::NodeLocation;
 use super::{TreeState, TreeView};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -20,9 +23,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const QUOTA_ROOT: &str = "/zookeeper/quota";
 const LIMITS: &str = "/zookeeper_limits";
 const STATS: &str = "/zookeeper_stats";
-/// Maximum length of a limits or stats text, which is parsed on every counted write. ZooKeeper's
-/// tools write at most half as much.
-const TEXT_BYTES_MAX: usize = 256;
 
 /// Returns the subtree that the quota node `path` applies to, if `path` ends in `name` (which
 /// includes its slash). `None` for `/`.
@@ -42,63 +42,6 @@ pub(super) fn is_limits(path: &str) -> bool {
     subtree(path, LIMITS).is_some()
 }
 
-/// The contents of a limits or stats node: node count and data bytes. An absent value is -1.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct QuotaValues {
-    pub count: i64,
-    pub bytes: i64,
-    pub count_hard: i64,
-    pub bytes_hard: i64,
-}
-
-impl QuotaValues {
-    const NONE: QuotaValues = QuotaValues {
-        count: -1,
-        bytes: -1,
-        count_hard: -1,
-        bytes_hard: -1,
-    };
-
-    /// Parses `count=1,bytes=2`, optionally followed by ZooKeeper's
-    /// `=;byteHardLimit=3;countHardLimit=4`. Unknown names are ignored. Returns `None` if a number
-    /// is invalid or the text is too long.
-    pub fn parse(text: &[u8]) -> Option<QuotaValues> {
-        if text.len() > TEXT_BYTES_MAX {
-            return None;
-        }
-        let mut track = QuotaValues::NONE;
-        for pair in std::str::from_utf8(text)
-            .ok()?
-            .split([',', ';'])
-            .filter(|pair| !pair.is_empty())
-        {
-            let mut parts = pair.split('=');
-            let name = parts.next()?;
-            let value = parts.next().unwrap_or("");
-            let value = if value.is_empty() {
-                -1
-            } else {
-                value.trim().parse().ok()?
-            };
-            match name.trim() {
-                "count" => track.count = value,
-                "bytes" => track.bytes = value,
-                "countHardLimit" => track.count_hard = value,
-                "byteHardLimit" => track.bytes_hard = value,
-                _ => {}
-            }
-        }
-        Some(track)
-    }
-}
-
-/// Formats the usage as it is stored in a stats node.
-impl fmt::Display for QuotaValues {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "count={},bytes={}", self.count, self.bytes)
-    }
-}
-
 /// The quota that applies to a path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Quota<'a> {
@@ -109,17 +52,17 @@ pub struct Quota<'a> {
     pub used: QuotaValues,
 }
 
-/// Paths of a quota's limits and stats nodes.
+/// The root of a limited subtree, and the paths of its limits and stats nodes.
 #[derive(Clone)]
-struct QuotaNodes {
+pub(crate) struct QuotaRoot {
+    top: Arc<str>,
     limits: Arc<str>,
     stats: Arc<str>,
 }
 
-impl QuotaNodes {
-    /// Returns the root of the limited subtree.
-    fn top(&self) -> &str {
-        &self.limits[QUOTA_ROOT.len()..self.limits.len() - LIMITS.len()]
+impl QuotaRoot {
+    pub(crate) fn top(&self) -> &Arc<str> {
+        &self.top
     }
 }
 
@@ -144,7 +87,7 @@ pub(super) struct Quotas {
 }
 
 /// The quotas by the key of their root. Different roots rarely have the same key.
-type QuotaPart = BTreeMap<u64, SmallVec<[QuotaNodes; 1]>>;
+type QuotaPart = BTreeMap<u64, SmallVec<[QuotaRoot; 1]>>;
 
 #[derive(Clone)]
 struct QuotaIndex {
@@ -156,25 +99,37 @@ struct QuotaIndex {
 }
 
 impl QuotaIndex {
-    /// Returns each ancestor of `path` below `/`, and then `path`, with its key. A key is the hash
-    /// of the last name, seeded with the parent's key, so all of them take one pass over the path.
-    fn prefixes<'p>(&self, path: &'p str) -> impl Iterator<Item = (&'p str, u64)> + use<'p> {
+    /// Returns each ancestor of `path` below `/`, and then `path`, with its key, as far as they
+    /// have at most `bytes_max`. A key is the hash of the last name, seeded with the parent's key,
+    /// so all of them take one pass over the path.
+    fn prefixes<'p>(
+        &self,
+        path: &'p str,
+        bytes_max: usize,
+    ) -> impl Iterator<Item = (&'p str, u64)> + use<'p> {
         let mut key = self.seed;
         let mut end = 0;
-        path.split('/').skip(1).map(move |name| {
-            key = xxh3_64_with_seed(name.as_bytes(), key);
+        // One more byte shows whether a name ends at the limit.
+        let head = &path.as_bytes()[..path.len().min(bytes_max + 1)];
+        let mut names = head.split(|byte| *byte == b'/');
+        names.next();
+        names.map_while(move |name| {
             end += 1 + name.len();
-            (&path[..end], key)
+            let prefix = path.get(..end).filter(|_| end <= bytes_max)?;
+            key = xxh3_64_with_seed(name, key);
+            Some((prefix, key))
         })
     }
 
     fn key(&self, top: &str) -> u64 {
-        self.prefixes(top).last().map_or(self.seed, |(_, key)| key)
+        self.prefixes(top, top.len())
+            .last()
+            .map_or(self.seed, |(_, key)| key)
     }
 
-    fn get(&self, top: &str, key: u64) -> Option<&QuotaNodes> {
+    fn get(&self, top: &str, key: u64) -> Option<&QuotaRoot> {
         let candidates = self.parts[key as usize % PARTS].get(&key)?;
-        candidates.iter().find(|nodes| nodes.top() == top)
+        candidates.iter().find(|nodes| *nodes.top == *top)
     }
 
     fn part_mut(&mut self, key: u64) -> &mut QuotaPart {
@@ -210,14 +165,15 @@ impl Quotas {
             return;
         };
         let stats = format!("{QUOTA_ROOT}{top}{STATS}");
-        let root = QuotaNodes {
+        let root = QuotaRoot {
+            top: top.into(),
             limits: limits.into(),
             stats: stats.into(),
         };
         let index = Arc::make_mut(&mut self.index);
         let key = index.key(top);
         let candidates = index.part_mut(key).entry(key).or_default();
-        candidates.retain(|nodes| nodes.top() != top);
+        candidates.retain(|nodes| *nodes.top != *top);
         candidates.push(root);
         self.bytes += root_bytes(limits);
         *index.lengths.entry(top.len()).or_default() += 1;
@@ -235,7 +191,7 @@ impl Quotas {
         let index = Arc::make_mut(&mut self.index);
         let part = index.part_mut(key);
         let mut candidates = part.remove(&key).unwrap_or_default();
-        candidates.retain(|nodes| nodes.top() != top);
+        candidates.retain(|nodes| *nodes.top != *top);
         if !candidates.is_empty() {
             part.insert(key, candidates);
         }
@@ -252,23 +208,20 @@ impl Quotas {
 
     /// Returns the innermost quota that covers `path`.
     #[inline]
-    fn covering(&self, path: &str) -> Option<(&str, &QuotaNodes)> {
+    fn covering(&self, path: &str) -> Option<&QuotaRoot> {
         if self.is_empty() {
             return None;
         }
-        self.search(path).map(|nodes| (nodes.top(), nodes))
+        self.search(path)
     }
 
     /// Takes time in proportion to the length of `path`, however many quotas there are.
-    fn search(&self, path: &str) -> Option<&QuotaNodes> {
-        let (longest, _) = self.index.lengths.range(..=path.len()).next_back()?;
-        let prefixes: SmallVec<[(&str, u64); 16]> = self
-            .index
-            .prefixes(path)
-            .take_while(|(top, _)| top.len() <= *longest)
-            .collect();
-        let mut innermost_first = prefixes.into_iter().rev();
-        innermost_first.find_map(|(top, key)| self.index.get(top, key))
+    fn search(&self, path: &str) -> Option<&QuotaRoot> {
+        let (longest, _) = self.index.lengths.last_key_value()?;
+        let mut prefixes = SmallVec::<[(&str, u64); 16]>::new();
+        prefixes.extend(self.index.prefixes(path, *longest));
+        let mut innermost_first = prefixes.iter().rev();
+        innermost_first.find_map(|(top, key)| self.index.get(top, *key))
     }
 }
 
@@ -276,15 +229,29 @@ impl TreeView {
     /// Returns the innermost quota that covers `path`, which need not exist. `None` if there is
     /// none or its nodes cannot be parsed.
     pub fn quota(&self, path: &str) -> Option<Quota<'_>> {
-        let (top, root) = self.quotas.covering(path)?;
-        let limits = QuotaValues::parse(self.find(&root.limits)?.data()?)?;
-        let used = QuotaValues::parse(self.find(&root.stats)?.data()?)?;
-        Some(Quota { top, limits, used })
+        let root = self.quota_root(path)?;
+        let (limits, used) = self.limits_and_usage(root)?;
+        Some(Quota {
+            top: &root.top,
+            limits,
+            used,
+        })
     }
 
-    /// Returns the root of the innermost quota that covers `path`.
+    /// Returns the innermost quota that covers `path`.
+    pub(crate) fn quota_root(&self, path: &str) -> Option<&QuotaRoot> {
+        self.quotas.covering(path)
+    }
+
+    /// Returns `None` if a node of the quota is missing or cannot be parsed.
+    pub(crate) fn limits_and_usage(&self, root: &QuotaRoot) -> Option<(QuotaValues, QuotaValues)> {
+        let values = |path: &str| QuotaValues::parse(self.find(path)?.data()?);
+        Some((values(&root.limits)?, values(&root.stats)?))
+    }
+
+    /// Returns the path of the innermost quota that covers `path`.
     pub fn quota_top(&self, path: &str) -> Option<&str> {
-        self.quotas.covering(path).map(|(top, _)| top)
+        self.quota_root(path).map(|root| &*root.top)
     }
 
     /// Returns whether any quota is set.
@@ -297,7 +264,7 @@ impl TreeState {
     /// Adds a change in node count and data bytes at `path` to the usage of the innermost quota.
     #[inline]
     pub(super) fn count_in_quota(&mut self, path: &str, nodes: i64, bytes: i64) {
-        if let Some((_, root)) = self.quotas.covering(path) {
+        if let Some(root) = self.quotas.covering(path) {
             self.add_usage(&root.stats.clone(), nodes, bytes);
         }
     }
@@ -312,7 +279,7 @@ impl TreeState {
         nodes: i64,
         bytes: i64,
     ) {
-        let Some((_, root)) = self.quotas.covering(path) else {
+        let Some(root) = self.quotas.covering(path) else {
             return;
         };
         if !uncounted
@@ -345,11 +312,15 @@ impl TreeState {
         let Some(location) = self.locate_existing(stats) else {
             return;
         };
-        let Some(mut sums) = self
-            .node(location.handle)
-            .data()
-            .and_then(QuotaValues::parse)
-        else {
+        let Some(text) = self.node(location.handle).data() else {
+            return;
+        };
+        // A text that a client has written in another form is replaced even if the usage is the
+        // same. All releases do that, and servers must agree on the bytes.
+        if (nodes, bytes) == (0, 0) && QuotaValues::is_usage_text(text) {
+            return;
+        }
+        let Some(mut sums) = QuotaValues::parse(text) else {
             return;
         };
         // Clients can write any number to a stats node, so the sums may wrap.
@@ -388,7 +359,7 @@ impl TreeState {
             &mut location,
             stats,
             &fields,
-            Some(sums.to_string().as_bytes()),
+            Some(sums.usage_text().as_bytes()),
         );
     }
 }

@@ -325,3 +325,74 @@ fn only_the_innermost_quota_counts() {
     );
     assert_eq!((used("/"), used("/ab"), used("")), (None, None, None));
 }
+
+#[test]
+fn a_write_of_the_same_size_still_replaces_an_unusual_text() {
+    let mut naive = QuotaModel::new();
+    let mut state = TreeState::new(true);
+    for path in ["/a", "/zookeeper/quota/a", &stats("/a"), &limits("/a")] {
+        naive.apply_change(&QuotaTestChange::Create(path.into(), 0), &mut state);
+    }
+    let set = |state: &mut TreeState, path: &str, data: &str| {
+        let change = Change::SetData {
+            path,
+            path_hash: path::hash(path),
+            data: Some(data.as_bytes()),
+            version: state.find(path).unwrap().version() + 1,
+        };
+        apply(state, state.applied().next(), Op::Change(change));
+    };
+    for (written, expected) in [
+        ("count=1,bytes=2", "count=1,bytes=2"),
+        ("count=01,bytes=-0", "count=1,bytes=0"),
+        ("count=1,bytes=2=;byteHardLimit=3", "count=1,bytes=2"),
+        ("", "count=-1,bytes=-1"),
+        ("count=many", "count=many"),
+    ] {
+        set(&mut state, &stats("/a"), written);
+        set(&mut state, "/a", "");
+        let stored = state.find(&stats("/a")).unwrap().data();
+        assert_eq!(stored, Some(expected.as_bytes()));
+    }
+}
+
+#[test]
+fn the_search_finds_what_comparing_every_root_finds() {
+    let tops = ["/a", "/a/é", "/a/é/b/c", "/ab", "/long-name"];
+    let paths = [
+        "/",
+        "/a",
+        "/a/",
+        "/aé",
+        "/a/é",
+        "/a/éé",
+        "/a/è",
+        "/a/é/b",
+        "/a/é/b/c",
+        "/a/é/b/cé",
+        "/a/é/b/c/d",
+        "/ab/c",
+        "/abc",
+        "/long-name/x",
+        "/long-names",
+    ];
+    for subset in 0..1 << tops.len() {
+        let chosen = || {
+            (0..tops.len())
+                .filter(|at| subset >> at & 1 == 1)
+                .map(|at| tops[at])
+        };
+        let mut quotas = super::Quotas::new(subset);
+        for top in chosen() {
+            quotas.node_created(&limits(top));
+        }
+        for path in paths {
+            let covering = chosen().filter(|top| path::is_within(path, top));
+            assert_eq!(
+                quotas.covering(path).map(|root| &*root.top),
+                covering.max_by_key(|top| top.len()),
+                "{path}"
+            );
+        }
+    }
+}
