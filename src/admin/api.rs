@@ -14,7 +14,7 @@ use falconer_wire::jute::JuteReader;
 use falconer_wire::record::Stat;
 use falconer_wire::request::Request;
 use falconer_wire::response::{ReplyHeader, Response};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Value, json};
 
 const NAMES_MAX: i32 = 1000;
@@ -152,7 +152,7 @@ impl TreeLookup {
                 Ok(json!({
                     "path": self.path(),
                     "data": data,
-                    "stat": stat_json(stat),
+                    "stat": StatJson::of(stat),
                     "zxids": zxids,
                     "acl": acl,
                     "nodes_below": below,
@@ -197,20 +197,43 @@ fn decode_response(op: i32, reply: &[u8]) -> Result<Response<'_>, Code> {
     Response::decode(op, &mut reader).map_err(|_| Code::MARSHALLING_ERROR)
 }
 
-pub(super) fn stat_json(stat: &Stat) -> Value {
-    json!({
-        "czxid": stat.czxid,
-        "mzxid": stat.mzxid,
-        "pzxid": stat.pzxid,
-        "ctime": stat.ctime,
-        "mtime": stat.mtime,
-        "version": stat.version,
-        "cversion": stat.cversion,
-        "aversion": stat.aversion,
-        "ephemeral_owner": format!("0x{:x}", stat.ephemeral_owner),
-        "data_length": stat.data_length,
-        "num_children": stat.num_children,
-    })
+/// A Stat in JSON. The fields are sorted, like those of a [`Value`].
+#[derive(Serialize)]
+pub(super) struct StatJson {
+    aversion: i32,
+    ctime: i64,
+    cversion: i32,
+    czxid: i64,
+    data_length: i32,
+    #[serde(serialize_with = "hexadecimal")]
+    ephemeral_owner: i64,
+    mtime: i64,
+    mzxid: i64,
+    num_children: i32,
+    pzxid: i64,
+    version: i32,
+}
+
+impl StatJson {
+    pub(super) fn of(stat: &Stat) -> StatJson {
+        StatJson {
+            aversion: stat.aversion,
+            ctime: stat.ctime,
+            cversion: stat.cversion,
+            czxid: stat.czxid,
+            data_length: stat.data_length,
+            ephemeral_owner: stat.ephemeral_owner,
+            mtime: stat.mtime,
+            mzxid: stat.mzxid,
+            num_children: stat.num_children,
+            pzxid: stat.pzxid,
+            version: stat.version,
+        }
+    }
+}
+
+fn hexadecimal<S: Serializer>(number: &i64, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(&format_args!("{number:#x}"))
 }
 
 /// Returns the kind of a node with this owner field, and its TTL in milliseconds if it has one.

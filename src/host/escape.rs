@@ -21,10 +21,28 @@ pub fn needs_escape(c: char) -> bool {
     (c.is_control() && c != '\t') || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
+/// Appends `text` to `out` as [`Escaped`] displays it.
+pub fn push_escaped(out: &mut String, text: &str) {
+    Escaper(out)
+        .write_str(text)
+        .expect("writing to a String cannot fail");
+}
+
+/// Returns whether `text` has only printable ASCII and tabs. Without an early exit, the loop
+/// compiles to vector instructions.
+fn is_plain(text: &str) -> bool {
+    text.bytes().fold(true, |is_plain, byte| {
+        is_plain & (matches!(byte, b' '..=b'~') | (byte == b'\t'))
+    })
+}
+
 struct Escaper<W>(W);
 
 impl<W: Write> Write for Escaper<W> {
     fn write_str(&mut self, mut text: &str) -> fmt::Result {
+        if is_plain(text) {
+            return self.0.write_str(text);
+        }
         while let Some((at, c)) = text.char_indices().find(|(_, c)| needs_escape(*c)) {
             self.0.write_str(&text[..at])?;
             match c {
@@ -66,6 +84,17 @@ mod tests {
             Escaped(HOSTILE).to_string()
         );
         assert_eq!(Escaped("größe\t\\ שלום").to_string(), "größe\t\\ שלום");
+    }
+
+    #[test]
+    fn plain_text_has_nothing_to_escape() {
+        for c in '\0'..'\u{3000}' {
+            let text = format!("{}{c}.", "a".repeat(c as usize % 70));
+            assert_eq!(is_plain(&text), c.is_ascii() && !needs_escape(c), "{c:?}");
+            let mut pushed = String::new();
+            push_escaped(&mut pushed, &text);
+            assert_eq!(pushed != text, needs_escape(c), "{c:?}");
+        }
     }
 
     #[test]

@@ -6,6 +6,7 @@
 use falconer_admin::date::log_date;
 use falconer_admin::escape::Lines;
 use falconer_core::shard::AuditLines;
+use falconer_host::escape::push_escaped;
 use falconer_host::user::{own_uid, user_name};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -98,7 +99,7 @@ impl AuditLog {
         let mut line = Lines::default();
         line.fields(fields.iter().map(|(name, value)| format!("{name}={value}")));
         let mut lines = AuditLines::default();
-        lines.push(String::from(line).trim_end_matches('\n').into());
+        lines.push(&[String::from(line).trim_end_matches('\n')]);
         self.write(lines, wall_ms);
     }
 
@@ -119,16 +120,16 @@ impl AuditLog {
     }
 }
 
-/// Returns the line as it is written: escaped, with the date, the level and a line feed.
-fn format_line(date: &str, line: &str) -> String {
+/// Appends the line as it is written: escaped, with the date, the level and a line feed.
+fn push_line(text: &mut String, date: &str, line: &str) {
     let level = if line.ends_with("result=failure") {
         " ERROR "
     } else {
         " INFO "
     };
-    let mut escaped = Lines::default();
-    escaped.fields([date, level, LOGGER_NAME, " ", line].concat().split('\t'));
-    escaped.into()
+    text.extend([date, level, LOGGER_NAME, " "]);
+    push_escaped(text, line);
+    text.push('\n');
 }
 
 /// Returns the user name of this process, or its uid if it has no name.
@@ -209,9 +210,9 @@ impl AuditWriter {
         self.waiting_bytes
             .fetch_sub(lines.text_bytes(), Ordering::Relaxed);
         let date = log_date(wall_ms);
-        let mut text = String::new();
+        let mut text = String::with_capacity(WRITE_BYTES.min(2 * lines.text_bytes()));
         lines.for_each(|line| {
-            text += &format_line(&date, line);
+            push_line(&mut text, &date, line);
             if text.len() >= WRITE_BYTES {
                 self.write(&date, std::mem::take(&mut text));
             }
@@ -223,7 +224,7 @@ impl AuditWriter {
 
     /// Writes whole lines, after a report of the lines that were lost since the last one.
     fn write(&mut self, date: &str, mut text: String) {
-        let line_count = text.matches('\n').count() as u64;
+        let line_bytes = text.len();
         let lost = self.lost.load(Ordering::Relaxed);
         if lost > self.reported_lost {
             text.insert_str(
@@ -247,7 +248,8 @@ impl AuditWriter {
                 self.is_failing = false;
             }
             Err(error) => {
-                self.lost.fetch_add(line_count, Ordering::Relaxed);
+                let line_count = text[text.len() - line_bytes..].lines().count();
+                self.lost.fetch_add(line_count as u64, Ordering::Relaxed);
                 if !std::mem::replace(&mut self.is_failing, true) {
                     tracing::error!(%error, "cannot write the audit log; dropping lines");
                 }

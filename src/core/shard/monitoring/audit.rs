@@ -10,10 +10,11 @@
 //! connection, and truncated on the lines that would repeat them.
 
 use super::audit_lines::AuditLines;
+use crate::acl::identities::Identities;
 use crate::conn_id::ConnId;
 use crate::handoff::message::SequencerResponse;
 use crate::id_map::IdMap;
-use crate::shard::connection::conn::ClientConn;
+use crate::shard::connection::conn::{ClientConn, ConnPhase};
 use crate::tree::OpResult;
 use falconer_auth::digest_user::shown_user;
 use falconer_wire::create_mode::CreateMode;
@@ -22,7 +23,10 @@ use falconer_wire::operation::Operation;
 use falconer_wire::record::AuthId;
 use falconer_wire::request::{AclList, MultiOps, Request};
 use falconer_wire::txn::{ArchivedChange, ArchivedOp, Origin};
+use smallvec::SmallVec;
+use std::borrow::Cow;
 use std::fmt::Write;
+use std::rc::{Rc, Weak};
 
 /// A request without a response after this long is assumed to be lost with its leader.
 const REQUEST_LOST_MS: u64 = 60_000;
@@ -62,14 +66,24 @@ struct AuditedChange {
     operation: &'static str,
     path: String,
     /// The `znode_type` or `acl` field, with a leading tab.
-    extra_fields: String,
+    extra_fields: Cow<'static, str>,
 }
+
+type AuditedChanges = SmallVec<[AuditedChange; 1]>;
 
 struct AuditedRequest {
     at_ms: u64,
-    client_fields: String,
-    parts: Vec<AuditedChange>,
+    client_fields: Rc<str>,
+    parts: AuditedChanges,
     is_multi: bool,
+}
+
+/// The fields that identify a connection's client, and what they were formatted from.
+struct ClientFields {
+    session: i64,
+    /// A login replaces the identities. This reference keeps their address from being reused.
+    ids: Weak<Identities>,
+    text: Rc<str>,
 }
 
 /// Produces the audit log lines of one shard.
@@ -79,6 +93,8 @@ pub(crate) struct ShardAuditLog {
     /// For connections whose `user` field was truncated: how many of their identities have been
     /// logged in full.
     logged_identities: IdMap<ConnId, usize>,
+    /// For the open connections that have had a line.
+    clients: IdMap<ConnId, ClientFields>,
     next_scan_ms: u64,
     lines: AuditLines,
     /// Denied reads that have no line in `lines`.
@@ -92,6 +108,7 @@ impl ShardAuditLog {
         ShardAuditLog {
             in_flight: Default::default(),
             logged_identities: Default::default(),
+            clients: Default::default(),
             next_scan_ms: 0,
             lines: AuditLines::default(),
             omitted: 0,
@@ -109,7 +126,8 @@ impl ShardAuditLog {
         if self.omitted > 0 {
             let count = format!("\tcount={}", std::mem::take(&mut self.omitted));
             self.line(
-                &format!("user={}\toperation=deniedReadsOmitted", self.server_user()),
+                &format!("user={}", self.server_user()),
+                "deniedReadsOmitted",
                 None,
                 &count,
                 "failure",
@@ -146,14 +164,14 @@ impl ShardAuditLog {
             other => (audited_change(other).into_iter().collect(), false),
         };
         if !parts.is_empty() {
-            let users_bytes_max = if parts.len() < BULK_CHANGES_MIN {
-                USERS_BYTES_MAX
+            let client_fields = if parts.len() < BULK_CHANGES_MIN {
+                self.client_fields(conn)
             } else {
-                BULK_USERS_BYTES_MAX
+                self.format_client(conn, BULK_USERS_BYTES_MAX).into()
             };
             let audited = AuditedRequest {
                 at_ms: now_ms,
-                client_fields: self.client_fields(conn, users_bytes_max),
+                client_fields,
                 parts,
                 is_multi,
             };
@@ -216,12 +234,7 @@ impl ShardAuditLog {
         result: &str,
     ) {
         if audited.is_multi && changes.is_none() {
-            return self.line(
-                &format!("{}\toperation=multiOperation", audited.client_fields),
-                None,
-                "",
-                result,
-            );
+            return self.line(&audited.client_fields, "multiOperation", None, "", result);
         }
         for (
             index,
@@ -243,7 +256,8 @@ impl ShardAuditLog {
                 _ => path.as_str(),
             };
             self.line(
-                &format!("{}\toperation={operation}", audited.client_fields),
+                &audited.client_fields,
+                operation,
                 Some(path),
                 extra_fields,
                 result,
@@ -258,13 +272,8 @@ impl ShardAuditLog {
 
     fn log_failure(&mut self, conn: &ClientConn, operation: &str, path: Option<&str>) {
         if self.is_enabled() {
-            let client_fields = self.client_fields(conn, USERS_BYTES_MAX);
-            self.line(
-                &format!("{client_fields}\toperation={operation}"),
-                path,
-                "",
-                "failure",
-            );
+            let client_fields = self.client_fields(conn);
+            self.line(&client_fields, operation, path, "", "failure");
         }
     }
 
@@ -297,7 +306,8 @@ impl ShardAuditLog {
     pub(crate) fn on_ephemeral_deleted(&mut self, session: i64, path: &str) {
         let server_fields = format!("session=0x{session:x}\tuser={}", self.server_user());
         self.line(
-            &format!("{server_fields}\toperation=ephemeralZNodeDeletionOnSessionCloseOrExpire"),
+            &server_fields,
+            "ephemeralZNodeDeletionOnSessionCloseOrExpire",
             Some(path),
             "",
             "success",
@@ -306,11 +316,33 @@ impl ShardAuditLog {
 
     pub(crate) fn on_conn_closed(&mut self, conn: ConnId) {
         self.logged_identities.remove(&conn);
+        self.clients.remove(&conn);
+    }
+
+    /// Like [`ShardAuditLog::format_client`], but formats once per session and login.
+    fn client_fields(&mut self, conn: &ClientConn) -> Rc<str> {
+        if let Some(known) = self.clients.get(&conn.id)
+            && known.session == conn.session
+            && known.ids.as_ptr() == Rc::as_ptr(&conn.ids)
+        {
+            return known.text.clone();
+        }
+        let text: Rc<str> = self.format_client(conn, USERS_BYTES_MAX).into();
+        // Nothing would remove the entry of a connection that is already closed.
+        if conn.phase != ConnPhase::Closing {
+            let fields = ClientFields {
+                session: conn.session,
+                ids: Rc::downgrade(&conn.ids),
+                text: text.clone(),
+            };
+            self.clients.insert(conn.id, fields);
+        }
+        text
     }
 
     /// Returns the fields that identify the client. Before it truncates the identities, it logs
     /// those that have no line of their own yet.
-    fn client_fields(&mut self, conn: &ClientConn, users_bytes_max: usize) -> String {
+    fn format_client(&mut self, conn: &ClientConn, users_bytes_max: usize) -> String {
         let fields = |users: &str| {
             format!(
                 "session=0x{:x}\tuser={users}\tip={}",
@@ -328,29 +360,35 @@ impl ShardAuditLog {
             .insert(conn.id, ids.len())
             .unwrap_or(0);
         if logged < ids.len() {
-            self.line(
-                &format!(
-                    "{}\toperation=identities",
-                    fields(&users(&ids[logged..], usize::MAX).0)
-                ),
-                None,
-                "",
-                "success",
-            );
+            let (unlogged, _) = users(&ids[logged..], usize::MAX);
+            self.line(&fields(&unlogged), "identities", None, "", "success");
         }
         fields(&(listed + "..."))
     }
 
     fn server_user(&self) -> String {
-        strip_controls(self.server_user.as_deref().unwrap_or_default())
+        strip_controls(self.server_user.as_deref().unwrap_or_default()).into()
     }
 
-    fn line(&mut self, start: &str, path: Option<&str>, extra_fields: &str, result: &str) {
-        let znode = path
-            .map(|path| format!("\tznode={}", strip_controls(path)))
-            .unwrap_or_default();
-        self.lines
-            .push([start, &znode, extra_fields, "\tresult=", result].concat());
+    /// `actor` is the fields that identify the client or the server.
+    fn line(
+        &mut self,
+        actor: &str,
+        operation: &str,
+        path: Option<&str>,
+        extra_fields: &str,
+        result: &str,
+    ) {
+        self.lines.push(&[
+            actor,
+            "\toperation=",
+            operation,
+            path.map_or("", |_| "\tznode="),
+            &strip_controls(path.unwrap_or_default()),
+            extra_fields,
+            "\tresult=",
+            result,
+        ]);
     }
 }
 
@@ -370,25 +408,32 @@ fn users(ids: &[AuthId], bytes_max: usize) -> (String, bool) {
         let end = name.floor_char_boundary(bytes_max.saturating_sub(listed.len()));
         listed.push_str(&name[..end]);
         if end < name.len() {
-            return (strip_controls(&listed), false);
+            return (strip_controls(&listed).into(), false);
         }
     }
-    (strip_controls(&listed), true)
+    (strip_controls(&listed).into(), true)
 }
 
 /// Removes control characters, which include the field and line separators.
-fn strip_controls(text: &str) -> String {
+fn strip_controls(text: &str) -> Cow<'_, str> {
+    // Without an early exit, the loop compiles to vector instructions.
+    let is_printable_ascii = text
+        .bytes()
+        .fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
+    if is_printable_ascii {
+        return text.into();
+    }
     text.chars().filter(|c| !c.is_control()).collect()
 }
 
 /// Returns one entry per operation, so that indexes match the changes of the transaction.
-fn audited_changes(ops: &MultiOps<'_>) -> Vec<AuditedChange> {
+fn audited_changes(ops: &MultiOps<'_>) -> AuditedChanges {
     ops.iter()
         .map(|op| {
             audited_change(&op).unwrap_or(AuditedChange {
                 operation: "check",
                 path: String::new(),
-                extra_fields: String::new(),
+                extra_fields: "".into(),
             })
         })
         .collect()
@@ -399,30 +444,26 @@ fn audited_change(request: &Request<'_>) -> Option<AuditedChange> {
         Request::Create(create)
         | Request::Create2(create)
         | Request::CreateContainer(create)
-        | Request::CreateTtl(create, _) => (
-            "create",
-            &*create.path,
-            format!("\tznode_type={}", mode_name(create.mode)),
-        ),
-        Request::Extension(ExtensionRequest::CreateIfNotExists(create)) => (
-            "create",
-            &*create.path,
-            format!("\tznode_type={}", mode_name(create.mode)),
-        ),
+        | Request::CreateTtl(create, _) => {
+            ("create", &*create.path, type_field(create.mode).into())
+        }
+        Request::Extension(ExtensionRequest::CreateIfNotExists(create)) => {
+            ("create", &*create.path, type_field(create.mode).into())
+        }
         Request::Delete { path, .. }
         | Request::Extension(
             ExtensionRequest::RemoveRecursive { path, .. }
             | ExtensionRequest::TryRemove { path, .. },
-        ) => ("delete", &**path, String::new()),
-        Request::SetData { path, .. } => ("setData", &**path, String::new()),
-        Request::SetAcl { path, acl, .. } => {
-            ("setAcl", &**path, format!("\tacl={}", format_acl(acl)))
-        }
-        Request::Reconfig(_) => ("reconfig", "", String::new()),
-        Request::Extension(ExtensionRequest::Replace) => ("restore", "", String::new()),
-        Request::Extension(ExtensionRequest::Lead { .. }) => {
-            ("transferLeadership", "", String::new())
-        }
+        ) => ("delete", &**path, "".into()),
+        Request::SetData { path, .. } => ("setData", &**path, "".into()),
+        Request::SetAcl { path, acl, .. } => (
+            "setAcl",
+            &**path,
+            format!("\tacl={}", format_acl(acl)).into(),
+        ),
+        Request::Reconfig(_) => ("reconfig", "", "".into()),
+        Request::Extension(ExtensionRequest::Replace) => ("restore", "", "".into()),
+        Request::Extension(ExtensionRequest::Lead { .. }) => ("transferLeadership", "", "".into()),
         _ => return None,
     };
     Some(AuditedChange {
@@ -432,17 +473,17 @@ fn audited_change(request: &Request<'_>) -> Option<AuditedChange> {
     })
 }
 
-/// Returns ZooKeeper's name for the create mode.
-fn mode_name(mode: CreateMode) -> &'static str {
+/// Returns the field with ZooKeeper's name for the create mode.
+fn type_field(mode: CreateMode) -> &'static str {
     match mode {
-        CreateMode::Persistent => "persistent",
-        CreateMode::Ephemeral => "ephemeral",
-        CreateMode::PersistentSequential => "persistent_sequential",
-        CreateMode::EphemeralSequential => "ephemeral_sequential",
-        CreateMode::Container => "container",
-        CreateMode::Ttl => "persistent_with_ttl",
-        CreateMode::TtlSequential => "persistent_sequential_with_ttl",
-        CreateMode::Unknown(_) => "unknown",
+        CreateMode::Persistent => "\tznode_type=persistent",
+        CreateMode::Ephemeral => "\tznode_type=ephemeral",
+        CreateMode::PersistentSequential => "\tznode_type=persistent_sequential",
+        CreateMode::EphemeralSequential => "\tznode_type=ephemeral_sequential",
+        CreateMode::Container => "\tznode_type=container",
+        CreateMode::Ttl => "\tznode_type=persistent_with_ttl",
+        CreateMode::TtlSequential => "\tznode_type=persistent_sequential_with_ttl",
+        CreateMode::Unknown(_) => "\tznode_type=unknown",
     }
 }
 
@@ -464,5 +505,44 @@ fn format_acl(acl: &AclList<'_>) -> String {
                 .map(|(_, c)| c),
         );
     }
-    strip_controls(&text)
+    strip_controls(&text).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exactly_the_control_characters_are_stripped() {
+        for c in '\0'..'\u{300}' {
+            let start = "a".repeat(c as usize % 70);
+            let text = format!("{start}{c}");
+            let expected = if c.is_control() { &start } else { &text };
+            assert_eq!(strip_controls(&text), expected.as_str());
+        }
+    }
+
+    #[test]
+    fn the_client_fields_follow_the_session_and_each_login_and_end_with_the_connection() {
+        let mut audit = ShardAuditLog::new(Some("zk".into()));
+        let mut conn = ClientConn::new(ConnId::new(0, 0), ([10, 0, 0, 1], 1).into(), [0; 16], 0);
+        for step in 0..20 {
+            if step % 4 == 0 {
+                conn.session += 1;
+            } else {
+                conn.set_identities(conn.ids.with(vec![AuthId {
+                    scheme: "sasl".into(),
+                    id: format!("{step:0100}"),
+                }]));
+            }
+            let fields = audit.client_fields(&conn);
+            assert_eq!(*fields, audit.format_client(&conn, USERS_BYTES_MAX));
+            assert!(Rc::ptr_eq(&fields, &audit.client_fields(&conn)));
+        }
+
+        conn.phase = ConnPhase::Closing;
+        audit.on_conn_closed(conn.id);
+        audit.on_denied(&conn, "handshake");
+        assert!(audit.clients.is_empty());
+    }
 }

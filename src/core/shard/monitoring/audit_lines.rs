@@ -11,18 +11,25 @@ pub struct AuditLines {
     lines: Vec<(usize, usize)>,
     suffixes: String,
     last: String,
+    /// The buffer of the line before the last, in which the next one is built.
+    spare: String,
     text_bytes: usize,
 }
 
 impl AuditLines {
-    pub fn push(&mut self, line: String) {
-        let pairs = self.last.bytes().zip(line.bytes());
-        let equal_bytes = pairs.take_while(|(last, new)| last == new).count();
-        let shared = line.floor_char_boundary(equal_bytes);
+    /// Adds the line that consists of `parts`.
+    pub fn push(&mut self, parts: &[&str]) {
+        let line = &mut self.spare;
+        line.clear();
+        line.reserve(parts.iter().map(|part| part.len()).sum());
+        for part in parts {
+            line.push_str(part);
+        }
+        let shared = line.floor_char_boundary(equal_bytes(self.last.as_bytes(), line.as_bytes()));
         self.suffixes.push_str(&line[shared..]);
         self.lines.push((shared, self.suffixes.len()));
         self.text_bytes += line.len() + 1;
-        self.last = line;
+        std::mem::swap(&mut self.last, line);
     }
 
     pub fn count(&self) -> usize {
@@ -53,6 +60,18 @@ impl AuditLines {
     }
 }
 
+/// Returns the length of the common prefix. Compares sixteen bytes at a time while it can.
+fn equal_bytes(one: &[u8], other: &[u8]) -> usize {
+    let chunks = one
+        .as_chunks::<16>()
+        .0
+        .iter()
+        .zip(other.as_chunks::<16>().0);
+    let start = 16 * chunks.take_while(|(one, other)| one == other).count();
+    let bytes = one[start..].iter().zip(&other[start..]);
+    start + bytes.take_while(|(one, other)| one == other).count()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -63,7 +82,7 @@ mod tests {
         let written = ["/a/é", "/a/è", "/a/è", "/a", "", "/b/c"];
         let mut lines = AuditLines::default();
         for line in written {
-            lines.push(line.into());
+            lines.push(&[line]);
         }
         let text = written.join("\n") + "\n";
         assert_eq!(lines.to_text(), text);
@@ -71,11 +90,23 @@ mod tests {
     }
 
     #[test]
+    fn the_common_prefix_ends_at_the_first_difference_or_with_the_shorter_line() {
+        let line = [b'a'; 50];
+        for at in 0..line.len() {
+            let mut other = line;
+            other[at] = b'b';
+            assert_eq!(equal_bytes(&line, &other), at);
+            assert_eq!(equal_bytes(&line, &other[..at]), at);
+            assert_eq!(equal_bytes(&other[..at], &line), at);
+        }
+    }
+
+    #[test]
     fn a_shared_parent_is_stored_once() {
         let parent = "n".repeat(10_000);
         let mut lines = AuditLines::default();
         for number in 0..100 {
-            lines.push(format!("/{parent}/{number}"));
+            lines.push(&["/", &parent, "/", &number.to_string()]);
         }
         assert!(lines.suffixes.len() < parent.len() + 1000);
     }
