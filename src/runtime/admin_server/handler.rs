@@ -6,6 +6,7 @@
 use falconer_admin::api::{NodeWatchers, WATCHERS_MAX, Watcher};
 
 use super::health::HealthMonitor;
+use super::open_files::OpenFileCounter;
 use super::peer_query::PeerQuery;
 use crate::audit::AuditLog;
 use crate::control::{
@@ -118,6 +119,7 @@ pub(crate) fn start(
         heaviest: TopTracker::default(),
         refusals: RefusalWindow::default(),
         health: HealthMonitor::default(),
+        open_files: OpenFileCounter::default(),
         last_reports: Vec::new(),
         shared_status: None,
     };
@@ -237,6 +239,7 @@ struct AdminHandler {
     refusals: RefusalWindow,
     write_path: WritePathWindow,
     health: HealthMonitor,
+    open_files: OpenFileCounter,
     /// The reports of the last tick, without their samples.
     last_reports: Vec<CoreReport>,
     /// Answers all status queries that were waiting when it was collected. Clients repeat a query
@@ -365,7 +368,7 @@ impl AdminHandler {
         self.last_reports = reports;
     }
 
-    fn aggregate(&self, word: [u8; 4], reports: &[CoreReport]) -> ServerStats {
+    fn aggregate(&mut self, word: [u8; 4], reports: &[CoreReport]) -> ServerStats {
         let pipeline = reports
             .iter()
             .find(|r| r.core == self.server.pipeline)
@@ -397,6 +400,8 @@ impl AdminHandler {
         let has_started = self.server.ready.load(Ordering::Acquire);
         let serving = self.server.is_ready() || reads_only;
         let certificates = self.certificate_lives(now.wall_ms);
+        let connection_count = sum(|r| r.stats.connections);
+        let open_files = self.open_files.count(connection_count, now.ms);
         ServerStats {
             serving,
             started_unix_s: self.started_unix_s,
@@ -412,7 +417,7 @@ impl AdminHandler {
             latency,
             packets_received: sum(|r| r.stats.received),
             packets_sent: sum(|r| r.stats.sent()),
-            connection_count: sum(|r| r.stats.connections),
+            connection_count,
             connections: reports
                 .iter()
                 .flat_map(|r| r.connections.iter().cloned())
@@ -500,8 +505,7 @@ impl AdminHandler {
                 total_bytes: self.server.plan.memory_bytes,
             },
             resources: self.resources(&pipeline, now.ms),
-            open_files: std::fs::read_dir("/proc/self/fd")
-                .map_or(0, |entries| entries.count() as u64),
+            open_files,
             open_files_max: sys::open_files().soft,
             data_dir_bytes: used_bytes[0],
             log_dir_bytes: used_bytes[dirs.len() - 1],

@@ -4,4 +4,5 @@
 pub(crate) mod handler;
 mod health;
 pub(crate) mod http;
+mod open_files;
 mod peer_query;
