@@ -163,6 +163,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} needs a new certificate"
           description: "A certificate or one of its issuers has less than 14 days and a fifth of its lifetime left, or its replacement failed to load (see the log). Replacing it needs no restart."
+      - alert: FalconerFeedHistoryShort
+        expr: falconer_feed_history_seconds < 300 and falconer_feed_history_cut > 0 and falconer_feed_consumers > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The change feed on {{ $labels.instance }} retains only {{ $value | humanizeDuration }} of changes"
+          description: "A consumer that is away for longer loses its position. Set feed.retention_s and raise feed.retention_mb, or free disk space; the log says which. See docs/recipes/events.md."
       - alert: FalconerSkipsChanges
         expr: digest_mismatches_count > 0 and falconer_serving
         labels: { severity: critical }

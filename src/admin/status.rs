@@ -96,6 +96,8 @@ pub struct ServerStatus {
     pub io_backend: String,
     /// `features.enforce_quota`; `None` for releases up to 0.7.0.
     pub enforces_quotas: Option<bool>,
+    /// The age of the oldest change that the change feed retains. `None` if it has recorded none.
+    pub feed_history_s: Option<u64>,
     #[serde(flatten)]
     pub symptoms: Symptoms,
 }
@@ -136,6 +138,7 @@ impl ServerStatus {
                 fed_by,
             }
         };
+        let reach = stats.feed.reach;
         ServerStatus {
             id: stats.settings.server_id,
             version: falconer_host::version::with_commit(VERSION),
@@ -209,6 +212,8 @@ impl ServerStatus {
             secret_differs_from: replication.secret_differs_from,
             io_backend: stats.io_backend.into(),
             enforces_quotas: Some(stats.settings.enforces_quotas),
+            feed_history_s: (reach.oldest_change_ms.is_some() || reach.is_cut)
+                .then(|| reach.seconds(stats.now_ms)),
             symptoms: stats.symptoms.clone(),
         }
     }

@@ -286,6 +286,14 @@ fn page(report: &EnsembleReport, wrong: &[Finding], colours: bool, width: LineWi
         };
         writeln!(out, "{}", paint(FAINT, &wrap(&sums, 0))).expect("a string");
     }
+    // A consumer may resume on any server, so the shortest history counts.
+    let histories_s = servers
+        .iter()
+        .filter_map(|seen| seen.status.as_ref()?.feed_history_s);
+    if let Some(reach_s) = histories_s.min() {
+        let history = format!("The change feed's history reaches back {reach_s} s.");
+        writeln!(out, "{}", paint(FAINT, &wrap(&history, 0))).expect("a string");
+    }
     let head = [
         "SERVER",
         "ADDRESS",

@@ -29,6 +29,11 @@ const HEADROOM_DIVISOR: u64 = 8;
 /// The record of one batch copies previous values up to this fraction of the memory. Writing it
 /// needs as much again.
 const COPY_DIVISOR: u64 = 64;
+/// A shorter history may not outlast a consumer's restart. `docs/monitoring/alerts.yml` has the same
+/// threshold.
+const SHORT_HISTORY_S: u64 = 300;
+/// Minimum interval between warnings about a short history.
+const WARN_EVERY_MS: u64 = 600_000;
 
 type Archive = FeedArchive<Arc<FileDisk>>;
 
@@ -85,6 +90,7 @@ pub(crate) fn start(
 fn write(server: &ServerShared, disk: &FileDisk, archive: &Weak<Archive>) {
     let _abort = AbortOnPanic;
     let mut next_measure_ms = 0;
+    let mut next_warning_ms = 0;
     while let Some(archive) = archive.upgrade() {
         let now_ms = server.now().ms;
         if now_ms >= next_measure_ms {
@@ -92,6 +98,22 @@ fn write(server: &ServerShared, disk: &FileDisk, archive: &Weak<Archive>) {
             next_measure_ms = now_ms + MEASURE_EVERY_MS;
         }
         archive.write(now_ms);
+        archive.measure_reach();
+        if now_ms >= next_warning_ms
+            && let Some(reach_s) = short_reach_s(server)
+        {
+            let remedy = remedy(
+                server.plan.change_files,
+                limits(server, disk, archive.bytes()),
+            );
+            tracing::warn!(
+                reach_s,
+                size_mb = archive.bytes() >> 20,
+                "the history of the change feed is short, and a consumer that is away for longer \
+                 loses its position; {remedy}"
+            );
+            next_warning_ms = now_ms + WARN_EVERY_MS;
+        }
         // Files must give way even if another program fills the disk.
         let has_files = archive.bytes() > 0;
         drop(archive);
@@ -103,6 +125,30 @@ fn write(server: &ServerShared, disk: &FileDisk, archive: &Weak<Archive>) {
         if !server.feed.is_backlogged() {
             thread::park_timeout(WRITE_DELAY);
         }
+    }
+}
+
+/// Returns the reach of the history, if a size limit has cut it short while consumers run.
+fn short_reach_s(server: &ServerShared) -> Option<u64> {
+    let stats = server.feed.stats();
+    let reach_s = stats.reach.seconds(server.now().wall_ms);
+    (stats.reach.is_cut && stats.consumers > 0 && reach_s < SHORT_HISTORY_S).then_some(reach_s)
+}
+
+/// Names what would make a history longer that a size limit has cut.
+fn remedy(planned: ChangeFileLimits, current: ChangeFileLimits) -> &'static str {
+    let has_retention = planned.keep_ms > 0;
+    let planned_bytes = if has_retention {
+        planned.bytes_max
+    } else {
+        planned.bytes_kept
+    };
+    if current.bytes_max < planned_bytes {
+        "free disk space, which limits it to less than feed.retention_mb"
+    } else if has_retention {
+        "raise feed.retention_mb"
+    } else {
+        "set feed.retention_s, and raise feed.retention_mb if necessary"
     }
 }
 
@@ -192,4 +238,33 @@ fn source(server: &ServerShared, free_memory_bytes: u64) -> Option<ArchiveSource
             .ok()??
             .into_archive_source(sys::hash_seed(), free_memory_bytes),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_remedy_names_the_limit_that_applies() {
+        for (keep_ms, bytes_max, expected) in [
+            (0, 300, "set feed.retention_s"),
+            (0, 200, "free disk space"),
+            (1000, 1024, "raise feed.retention_mb"),
+            (1000, 300, "free disk space"),
+        ] {
+            let planned = ChangeFileLimits {
+                bytes_max: 1024,
+                bytes_kept: 256,
+                keep_ms,
+            };
+            let current = ChangeFileLimits {
+                bytes_max,
+                ..planned
+            };
+            assert!(
+                remedy(planned, current).starts_with(expected),
+                "{current:?}"
+            );
+        }
+    }
 }

@@ -45,7 +45,7 @@ pub fn all(stats: &ServerStats) -> Vec<Metric> {
     list.log(stats);
     list.times(stats);
     list.by_kind(stats);
-    list.feed(&stats.feed);
+    list.feed(&stats.feed, stats.now_ms);
     list.resources(stats);
     list.integrity(&stats.integrity);
     list.security(stats);
@@ -393,11 +393,21 @@ impl MetricList {
         }
     }
 
-    fn feed(&mut self, feed: &FeedStats) {
+    fn feed(&mut self, feed: &FeedStats, now_ms: i64) {
         self.gauge(
             "falconer_feed_oldest_zxid",
             feed.oldest.0,
             "Every change after this zxid is available to the change feed and to watch replay.",
+        );
+        self.gauge(
+            "falconer_feed_history_seconds",
+            feed.reach.seconds(now_ms),
+            "Age of the oldest change that the change feed retains.",
+        );
+        self.gauge(
+            "falconer_feed_history_cut",
+            u64::from(feed.reach.is_cut),
+            "1 if a size limit has dropped older changes of the change feed.",
         );
         self.gauge(
             "falconer_feed_consumers",

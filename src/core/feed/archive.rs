@@ -140,6 +140,12 @@ impl<D: Disk> FeedArchive<D> {
         self.lock().files.bytes()
     }
 
+    /// Updates the reach in the hub's statistics. This may read a file.
+    pub fn measure_reach(&self) {
+        let reach = self.lock().files.reach(&self.disk);
+        self.hub.update_stats(|stats| stats.reach = reach);
+    }
+
     /// Sets the limits, which the next write enforces.
     pub fn set_limits(&self, limits: ChangeFileLimits) {
         self.lock().limits = limits;

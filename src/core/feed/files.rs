@@ -76,6 +76,27 @@ pub(super) enum ChangeFileError {
     Corrupt,
 }
 
+/// How far the change files reach into the past.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct HistoryReach {
+    /// The Unix time of the oldest change in the files.
+    pub oldest_change_ms: Option<i64>,
+    /// The changes before that were dropped for their size, and not because their time was over.
+    pub is_cut: bool,
+}
+
+impl HistoryReach {
+    /// Returns the age of the oldest change at the Unix time `now_ms`, or 0 if there is none.
+    pub fn seconds(&self, now_ms: i64) -> u64 {
+        let age_ms = now_ms.saturating_sub(self.oldest_change_ms.unwrap_or(now_ms));
+        age_ms.max(0) as u64 / 1000
+    }
+}
+
+fn first_change_ms(batch: &ChangeBatch) -> Option<i64> {
+    batch.changes.first().map(|change| change.time_ms)
+}
+
 #[derive(Default)]
 struct ChangeFile {
     start: Zxid,
@@ -86,6 +107,9 @@ struct ChangeFile {
     /// run has been scanned.
     offsets: Vec<(FeedPosition, u64)>,
     watermarks: Watermarks,
+    /// The Unix time of the first change, or `Some(None)` if there is none. `None` until the file
+    /// has been read for it.
+    first_change_ms: Option<Option<i64>>,
 }
 
 impl ChangeFile {
@@ -105,7 +129,22 @@ impl ChangeFile {
         for (session, zxid) in &batch.marks {
             self.watermarks.on_mark(*session, *zxid);
         }
+        self.first_change_ms = Some(self.first_change_ms.flatten().or(first_change_ms(batch)));
         self.bytes += bytes as u64;
+    }
+
+    /// Returns the Unix time of the first change. Reads a file of an earlier run once.
+    fn first_change_ms<D: Disk>(&mut self, disk: &D) -> Option<i64> {
+        if self.first_change_ms.is_none() {
+            let mut found = None;
+            // A damaged file counts as empty. The first consumer that needs it drops it.
+            let _ = self.read(disk, 0, |batch, _| {
+                found = first_change_ms(&batch);
+                found.is_none()
+            });
+            self.first_change_ms = Some(found);
+        }
+        self.first_change_ms.flatten()
     }
 
     /// Passes the batches from `offset` on, each with the size of its record, to `visit` until it
@@ -190,6 +229,8 @@ pub(super) struct ChangeFiles {
     /// The last file takes further records. One from an earlier run does not, because it may have
     /// an invalid tail.
     is_appendable: bool,
+    /// See [`HistoryReach::is_cut`].
+    is_cut: bool,
 }
 
 impl ChangeFiles {
@@ -232,6 +273,14 @@ impl ChangeFiles {
         self.bytes
     }
 
+    pub(super) fn reach<D: Disk>(&mut self, disk: &D) -> HistoryReach {
+        let mut files = self.files.iter_mut();
+        HistoryReach {
+            oldest_change_ms: files.find_map(|file| file.first_change_ms(disk)),
+            is_cut: self.is_cut,
+        }
+    }
+
     /// Drops the batches that end after `until`, and an invalid tail.
     fn truncate<D: Disk>(&mut self, disk: &D, until: Zxid) {
         self.end = FeedPosition::default();
@@ -253,6 +302,7 @@ impl ChangeFiles {
 
     /// Drops the oldest `count` files.
     fn drop_oldest<D: Disk>(&mut self, disk: &D, count: usize) {
+        self.is_cut = false;
         for file in self.files.drain(..count) {
             remove(disk, &file);
             self.bytes -= file.bytes;
@@ -283,6 +333,7 @@ impl ChangeFiles {
                 return;
             }
             self.drop_oldest(disk, 1);
+            self.is_cut = limits.keep_ms == 0 || !is_expired;
         }
     }
 
@@ -319,6 +370,7 @@ impl ChangeFiles {
                 end = batch.end;
             }
             self.trim(disk, limits, records.bytes as u64, now_ms);
+            self.is_cut |= records.bytes as u64 > limits.bytes_max;
             if (1..=limits.bytes_max).contains(&(records.bytes as u64)) {
                 match self.write(disk, &records, file_bytes, now_ms) {
                     Ok(file) => {
@@ -606,6 +658,36 @@ mod tests {
         assert_eq!(contents(&mut files, &disk), 0..500);
         files.trim(&disk, limits, 0, 1500);
         assert!((1..=9000).contains(&files.bytes()));
+        assert!(!files.reach(&disk).is_cut);
+    }
+
+    #[test]
+    fn only_a_size_limit_cuts_the_history() {
+        for keep_ms in [0, 500] {
+            let disk = SimDisk::new(1);
+            let mut files = ChangeFiles::default();
+            let limits = ChangeFileLimits { keep_ms, ..LIMITS };
+            append(&mut files, &disk, 0..100, limits);
+            assert!(!files.reach(&disk).is_cut);
+            append(&mut files, &disk, 100..5000, limits);
+            assert!(files.reach(&disk).is_cut);
+
+            // A gap, and then no space at all.
+            append(&mut files, &disk, 5001..5002, limits);
+            assert!(!files.reach(&disk).is_cut);
+            files.clear(&disk);
+            let bytes_max = 0;
+            append(
+                &mut files,
+                &disk,
+                5002..5003,
+                ChangeFileLimits {
+                    bytes_max,
+                    ..limits
+                },
+            );
+            assert!(files.reach(&disk).is_cut);
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! never behind a shard's buffer.
 
 use super::deleted::DeletedAcls;
-use super::{ChangeBatch, ChangeRecorder, feed_position};
+use super::{ChangeBatch, ChangeRecorder, HistoryReach, feed_position};
 use crate::cost;
 use crate::tree::TreeState;
 use falconer_wire::batch::{Batch, LogPosition};
@@ -48,6 +48,7 @@ impl Default for FeedConfig {
 pub struct FeedStats {
     /// The data directory has every change after this zxid.
     pub oldest: Zxid,
+    pub reach: HistoryReach,
     pub consumers: u64,
     /// Changes and snapshot nodes sent to consumers.
     pub changes_sent: u64,

@@ -34,7 +34,7 @@ pub(crate) use archive::ArchiveOutcome;
 pub use archive::{ArchiveRead, ArchiveReply, ArchiveSource, FeedArchive};
 pub use backfill::{Backfill, BackfillHost};
 pub(crate) use batch::{ChangeBatch, RecordedChange};
-pub use files::{ChangeFileLimits, is_change_file, newest_change_file};
+pub use files::{ChangeFileLimits, HistoryReach, is_change_file, newest_change_file};
 pub(crate) use history::{ChangeCursor, ChangeHistory, ReadCheck, ScanOutcome};
 pub use hub::{FeedConfig, FeedHub, FeedStats};
 pub(crate) use look_ahead::{LookAhead, ReaderScope};
