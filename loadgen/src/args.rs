@@ -9,14 +9,14 @@ use crate::gates::Gates;
 use crate::help::with_headings;
 use crate::knob::Knob;
 use crate::pace::Speed;
+use crate::profile::Profile;
 use crate::security::Security;
 use crate::server::Server;
 use crate::side::{Side, parse_side};
 use crate::spec::{OperationKind, WorkloadSpec};
 use crate::unused_flags::NOT_FOR_TRACES;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
-use falconer_client::SaslLogin;
-use falconer_client::blocking::tls_options::TlsOptions;
+use falconer_client::blocking::tls_options::{CredentialOptions, TlsOptions};
 use falconer_host::duration::parse_duration;
 use falconer_wire::acl_text;
 use std::path::PathBuf;
@@ -46,6 +46,8 @@ impl Arguments {
         for warning in crate::unused_flags::warnings(&Arguments::command(), &matches) {
             crate::output::warn(warning);
         }
+        // Each side of a comparison has its own servers, and so its own credentials.
+        let is_comparison = matches!(arguments.command, Some(Command::Compare(_)));
         let target = match &mut arguments.command {
             None => &mut arguments.run.target,
             Some(Command::Replay(run)) => &mut run.target,
@@ -57,7 +59,9 @@ impl Arguments {
             Some(Command::Clean { target, .. }) => target,
             Some(_) => return Ok(arguments),
         };
-        target.security = Security::of(&target.tls, target.sasl.clone())?;
+        if !is_comparison {
+            target.security = Security::of(target).map_err(|error| error.to_string())?;
+        }
         target.apply_chroot()?;
         crate::acl::set_default(target.acl.as_ref());
         Ok(arguments)
@@ -261,6 +265,9 @@ pub(crate) struct TuneArgs {
     /// Conditions under which the rate is maximised, such as 'p99<5ms'.
     #[arg(long, value_name = "CONDITIONS")]
     pub goal: Gates,
+    /// Start from this profile instead of the default settings.
+    #[arg(long, value_name = "NAME|FILE", value_parser = Profile::find)]
+    pub profile: Option<Profile>,
     /// The profile to write.
     #[arg(long, value_name = "FILE", default_value = "tuned.toml")]
     pub output: PathBuf,
@@ -287,6 +294,10 @@ pub(crate) struct ScaleArgs {
     /// Workloads from `falconer-loadgen list`, TOML files or traces.
     #[arg(default_values = ["read", "write", "create"])]
     pub workloads: Vec<String>,
+    /// Compare this profile with the default on every workload, instead of trying the shipped ones.
+    /// Can be repeated.
+    #[arg(long = "profile", value_name = "NAME|FILE", value_parser = Profile::find)]
+    pub profiles: Vec<Profile>,
     /// Comma-separated shard counts to compare. Defaults to powers of two, as far as every thread
     /// has a CPU.
     #[arg(long, value_name = "N", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=256))]
@@ -367,15 +378,9 @@ pub(crate) struct TargetArgs {
     pub servers: Vec<Server>,
     #[command(flatten)]
     pub tls: TlsOptions,
-    /// Authenticate every session with SASL, using a password or a Kerberos ticket from kinit.
-    #[arg(
-        long,
-        value_name = "USER:PASSWORD|kerberos",
-        env = "FALCONER_SASL",
-        hide_env_values = true
-    )]
-    pub sasl: Option<SaslLogin>,
-    /// Derived from `tls` and `sasl` by [`Arguments::read`].
+    #[command(flatten)]
+    pub credentials: CredentialOptions,
+    /// Derived from `tls` and `credentials` by [`Arguments::read`].
     #[arg(skip)]
     pub security: Security,
     /// Report the CPU time and memory of this server process. Can be repeated.

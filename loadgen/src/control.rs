@@ -5,7 +5,7 @@ use crate::acl::default_acl;
 use crate::clock::now_ns;
 use crate::security::Security;
 use crate::server::Server;
-use falconer_client::{ClientStream, Incoming, SessionError, SessionMachine};
+use falconer_client::{ClientStream, Incoming, ProtocolError, SessionError, SessionMachine};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::jute::{JuteReader, Malformed};
@@ -29,18 +29,57 @@ const SESSION_TIMEOUT_MS: u32 = 30_000;
 pub(crate) enum ControlError {
     #[error("cannot connect to {server}: {error}")]
     Connect { server: Server, error: io::Error },
+    #[error("{server} refused the session. {}", refusal_hint(*.uses_tls))]
+    Refused { server: Server, uses_tls: bool },
     #[error("connection to the server failed: {0}")]
     Socket(#[from] io::Error),
     #[error("session: {0}")]
     Session(#[from] SessionError),
     #[error("malformed response")]
     Malformed(#[from] Malformed),
-    #[error("cannot {action} {path}: error {code} ({})", code.name())]
+    #[error("cannot {action} {path}: error {code} ({}){}", code.name(), code_hint(*.code))]
     Code {
         action: &'static str,
         path: String,
         code: Code,
     },
+}
+
+fn refusal_hint(uses_tls: bool) -> &'static str {
+    if uses_tls {
+        "Run `falconer status` for the cause"
+    } else {
+        "If its port requires TLS, pass --tls-ca and --tls-cert, or --client-config FILE: the load \
+         generator does not read your client.toml by itself. Otherwise run `falconer status`"
+    }
+}
+
+fn code_hint(code: Code) -> &'static str {
+    match code {
+        Code::NO_AUTH => {
+            "; pass credentials with --auth, --sasl or --client-config, or choose a --root that \
+             this client may write"
+        }
+        Code::SESSION_CLOSED_REQUIRE_AUTH => {
+            "; pass credentials with --auth, --sasl or --client-config"
+        }
+        _ => "",
+    }
+}
+
+impl ControlError {
+    /// Whether a handshake failed as it does when the server closes the connection, or answers with
+    /// a TLS alert.
+    fn is_refusal(&self) -> bool {
+        match self {
+            ControlError::Socket(error) => error.kind() == io::ErrorKind::ConnectionReset,
+            ControlError::Session(error) => matches!(
+                error,
+                SessionError::Refused | SessionError::Protocol(ProtocolError::Length(_))
+            ),
+            _ => false,
+        }
+    }
 }
 
 /// Error code and body of one response.
@@ -71,7 +110,7 @@ impl ControlClient {
         stream.set_read_timeout(Some(limit))?;
         stream.set_write_timeout(Some(limit))?;
         let stream = security.stream(stream, server)?;
-        let mut session = SessionMachine::new(SESSION_TIMEOUT_MS, now_ns());
+        let mut session = security.new_session(SESSION_TIMEOUT_MS, now_ns());
         security.authenticate(&mut session, server)?;
         let mut control = ControlClient {
             stream,
@@ -79,12 +118,22 @@ impl ControlClient {
             responses: VecDeque::new(),
             scratch: vec![0; 256 << 10],
         };
-        control.flush()?;
-        while !control.session.is_open() {
-            control.read()?;
-            control.flush()?;
+        match control.handshake() {
+            Err(error) if error.is_refusal() => Err(ControlError::Refused {
+                server: server.clone(),
+                uses_tls: security.tls.is_some(),
+            }),
+            opened => opened.map(|()| control),
         }
-        Ok(control)
+    }
+
+    fn handshake(&mut self) -> Result<(), ControlError> {
+        self.flush()?;
+        while !self.session.is_open() {
+            self.read()?;
+            self.flush()?;
+        }
+        Ok(())
     }
 
     fn flush(&mut self) -> Result<(), ControlError> {

@@ -165,6 +165,8 @@ struct WorkerPool {
     /// Seconds that only some workers have reported, with the number of reports.
     seconds: BTreeMap<u32, (usize, SecondHistogram)>,
     rows: Vec<SecondStats>,
+    /// The source of the last row.
+    last_second: SecondHistogram,
     /// The first server fault that stopped a worker.
     failure: Option<WorkerError>,
 }
@@ -195,6 +197,7 @@ impl WorkerPool {
             servers,
             seconds: BTreeMap::new(),
             rows: Vec::new(),
+            last_second: SecondHistogram::new(0),
             failure: None,
         })
     }
@@ -326,7 +329,7 @@ impl WorkerPool {
         }
     }
 
-    /// Handles a worker event. Returns true for `TlsInput` and `Finished`, the reports that `wait`
+    /// Handles a worker event. Returns true for `Opened` and `Finished`, the reports that `wait`
     /// counts.
     fn on_event(&mut self, event: WorkerEvent, hooks: &mut RunHooks<'_>) -> Result<bool, RunError> {
         match event {
@@ -354,9 +357,26 @@ impl WorkerPool {
             .first_entry()
             .filter(|entry| entry.get().0 == self.threads.len())
         {
-            let row = SecondStats::of(&entry.remove().1);
+            self.last_second = entry.remove().1;
+            let row = SecondStats::of(&self.last_second);
             (hooks.on_row)(&row);
             self.rows.push(row);
+        }
+    }
+
+    /// Lets the last row cover the rest of the run, so that a stall at the end is in its latencies.
+    /// Its `ops` remain those of one second.
+    fn extend_last_row(&mut self, (stall_at_s, stall): (f64, Duration)) {
+        let Some(row) = self.rows.last_mut() else {
+            return;
+        };
+        *row = SecondStats {
+            ops: row.ops,
+            ..SecondStats::of(&self.last_second)
+        };
+        // No response has ended a stall in which the connections were lost.
+        if stall_at_s + stall.as_secs_f64() >= f64::from(row.second + 1) {
+            row.max_us = row.max_us.max(stall.as_secs_f64() * 1e6);
         }
     }
 
@@ -386,10 +406,12 @@ impl WorkerPool {
             let outcome = thread.join().map_err(|_| RunError::Died)?;
             measured.tally.add(&outcome.tally);
             measured.ledger.add(outcome.ledger);
+            self.last_second.add(&outcome.remainder);
         }
         // A stall can last into the drain.
         let (stall_at_ns, stall_ns) = self.shared.longest_stall();
         measured.stall = (stall_at_ns as f64 / 1e9, Duration::from_nanos(stall_ns));
+        self.extend_last_row(measured.stall);
         measured.rows = std::mem::take(&mut self.rows);
         if let Some(failure) = self.failure.take() {
             let text = failure.to_string();

@@ -12,6 +12,7 @@ use crate::report::Report;
 use crate::run::{run_once, spec_of};
 use crate::security::Security;
 use clap::Parser;
+use falconer_client::Password;
 use std::error::Error;
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -98,27 +99,30 @@ fn perform(interrupted: &Arc<AtomicBool>) -> Result<Report, Box<dyn Error>> {
 
 /// Returns the options of the original command, without what that command does itself.
 fn options(job: &Job) -> Result<(TargetArgs, LoadArgs), Box<dyn Error>> {
-    let (target, load) = Arguments::try_parse_from(&job.arguments)?
+    let (mut target, load) = Arguments::try_parse_from(&job.arguments)?
         .into_load()
         .ok_or("the command applies no load")?;
     crate::acl::set_default(target.acl.as_ref());
-    let sasl = match &job.sasl {
-        Some(login) if target.sasl.is_none() => Some(login.parse()?),
-        _ => target.sasl.clone(),
-    };
-    let target = TargetArgs {
+    let credentials = &mut target.credentials;
+    if credentials.sasl.is_none() {
+        credentials.sasl = job.sasl.as_deref().map(str::parse).transpose()?;
+    }
+    if credentials.auth.is_empty() {
+        credentials.auth.extend(job.auth.clone().map(Password));
+    }
+    let mut target = TargetArgs {
         servers: job
             .servers
             .iter()
             .map(|server| server.parse())
             .collect::<Result<_, _>>()?,
-        security: Security::of(&target.tls, sasl)?,
         root: job.root.clone(),
         server_pids: Vec::new(),
         metrics: Vec::new(),
         disk: None,
         ..target
     };
+    target.security = Security::of(&target)?;
     let load = LoadArgs {
         rate: job.rates.as_ref().map(|steps| {
             steps

@@ -5,12 +5,6 @@ use std::collections::BTreeMap;
 /// Server settings by dotted key.
 pub(crate) type Settings = BTreeMap<String, toml::Value>;
 
-/// The shipped profiles that can raise a rate. `small` and `paranoid` have other aims.
-const PROFILES: [(&str, &str); 2] = [
-    ("throughput", include_str!("profiles/throughput.toml")),
-    ("latency", include_str!("profiles/latency.toml")),
-];
-
 /// The settings that are searched by default, in this order. None of them affects durability.
 const KNOBS: [&str; 9] = [
     "threads.pipeline=shared,dedicated",
@@ -70,21 +64,6 @@ impl Knob {
             .chain(KNOBS.map(|text| Knob::parse(text).expect("the syntax is valid")))
             .collect()
     }
-}
-
-/// Returns the names and settings of the profiles that `tune` tries before single settings.
-pub(crate) fn shipped_profiles() -> Vec<(&'static str, Settings)> {
-    let parse = |text: &str| {
-        let sections: toml::Table = text.parse().expect("a shipped profile is valid");
-        let mut settings = Settings::new();
-        for (section, table) in sections {
-            for (name, value) in table.as_table().expect("every setting is in a section") {
-                settings.insert(format!("{section}.{name}"), value.clone());
-            }
-        }
-        settings
-    };
-    PROFILES.map(|(name, text)| (name, parse(text))).to_vec()
 }
 
 #[cfg(test)]

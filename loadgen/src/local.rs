@@ -9,6 +9,7 @@ use crate::arrivals::Schedule;
 use crate::knob::Settings;
 use crate::pace::Speed;
 use crate::plan::{PlanError, RunPlan};
+use crate::profile::Profile;
 use crate::progress::ProgressDisplay;
 use crate::report::{Report, RunEnvironment};
 use crate::restart::restart;
@@ -32,6 +33,8 @@ const SERVING: &str = "serving clients on ";
 /// Below the ephemeral range, from which the kernel could give a port to another socket before the
 /// server binds it.
 const PEER_PORTS: Range<u16> = 10_000..20_000;
+
+const FOREIGN_KEYS: [&str; 3] = ["audit.file", "data.log_dir", "ensemble.servers"];
 
 /// Formats settings as a profile.
 pub(crate) fn profile_text(settings: &Settings) -> String {
@@ -285,6 +288,25 @@ impl<'a> LocalBench<'a> {
                 ))),
                 None => Ok(()),
             },
+            started => started.map(drop),
+        }
+    }
+
+    /// Fails if servers that this program starts cannot run with `profile`.
+    pub(crate) fn check_profile(&self, profile: &Profile) -> Result<(), PlanError> {
+        if self.options.restart.is_some() {
+            return Ok(());
+        }
+        let refused = |why| PlanError::Refused(format!("--profile {}: {why}", profile.name));
+        // These would lead a test server to the files or the peers of a real one.
+        let mut keys = FOREIGN_KEYS.iter();
+        if let Some(key) = keys.find(|key| profile.settings.contains_key(**key)) {
+            return Err(refused(format!(
+                "remove {key}: the test servers run by themselves, with all their files in --dir"
+            )));
+        }
+        match self.start(&profile.settings) {
+            Err(error @ PlanError::ServerStart(_)) => Err(refused(error.to_string())),
             started => started.map(drop),
         }
     }

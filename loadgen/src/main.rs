@@ -42,6 +42,7 @@ mod output;
 mod pace;
 mod plan;
 mod process;
+mod profile;
 mod progress;
 mod record;
 mod report;
@@ -77,6 +78,7 @@ use progress::ProgressDisplay;
 use report::compare::{self, SideReports};
 use report::{MemoryUnit, Report};
 use run::{environment, run_once, spec_of};
+use security::Security;
 use spec::WorkloadSpec;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -376,15 +378,24 @@ fn compare(options: &args::CompareArgs, interrupted: &AtomicBool) -> ExitCode {
                 )));
             }
             let all = || sides.iter().flat_map(|side| &side.reports);
-            if !options.json
-                && let Some(why) = compare::generator_warning(&sides)
-            {
-                print_line(format_args!("\n{why}"));
-            }
             ExitCode::from(u8::from(!all().all(Report::is_clean)))
         }
         Err(error) => failed(&error),
     }
+}
+
+fn target_of(
+    side: &side::Side,
+    options: &args::CompareArgs,
+) -> Result<args::TargetArgs, PlanError> {
+    let mut target = args::TargetArgs {
+        servers: side.servers.clone(),
+        server_pids: side.pid.into_iter().collect(),
+        ..options.target.clone()
+    };
+    target.security =
+        Security::of(&target).map_err(|error| PlanError::Refused(error.to_string()))?;
+    Ok(target)
 }
 
 fn compare_sides(
@@ -410,6 +421,8 @@ fn compare_sides(
             reports: Vec::new(),
         })
         .collect();
+    let targets = options.sides.iter().map(|side| target_of(side, options));
+    let targets = targets.collect::<Result<Vec<_>, _>>()?;
     for round in 0..options.rounds {
         // Alternate the order, since the second service may find the machine warmed up or
         // throttled.
@@ -420,20 +433,13 @@ fn compare_sides(
         for at in order {
             let side = &options.sides[at];
             let reports = &mut sides[at];
-            let servers = side.servers.clone();
-            let server_pids = side.pid.into_iter().collect();
-            let target = args::TargetArgs {
-                servers,
-                server_pids,
-                ..options.target.clone()
-            };
             let actions = options
                 .load
                 .actions(Some(&side.name))
                 .map_err(PlanError::Refused)?;
             let plan = RunPlan {
                 actions: &actions,
-                ..RunPlan::new(&target, &spec, &options.load)
+                ..RunPlan::new(&targets[at], &spec, &options.load)
             };
             let background = options
                 .during

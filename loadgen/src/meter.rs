@@ -168,6 +168,8 @@ pub(crate) struct Meter {
     from_ns: u64,
     to_ns: u64,
     now: SecondHistogram,
+    /// Operations that were due within the phase, and completed after it.
+    late: SecondHistogram,
     /// Totals at the start of the current second.
     wrong_before: u64,
     disconnects_before: u64,
@@ -189,6 +191,7 @@ impl Meter {
             from_ns: u64::MAX,
             to_ns: u64::MAX,
             now: SecondHistogram::new(0),
+            late: SecondHistogram::new(0),
             wrong_before: 0,
             disconnects_before: 0,
             passed: Vec::new(),
@@ -224,6 +227,14 @@ impl Meter {
         self.passed.push(over);
     }
 
+    /// Returns what has happened since the last whole second of the phase. Call once, at the end.
+    pub(crate) fn remainder(&mut self) -> SecondHistogram {
+        self.close_second();
+        let mut remainder = self.passed.pop().expect("a second was just closed");
+        remainder.add(&self.late);
+        remainder
+    }
+
     /// Returns true once `ops_max` is reached.
     pub(crate) fn is_full(&self) -> bool {
         // Errors count too, so that the run ends even if every response is wrong.
@@ -243,6 +254,9 @@ impl Meter {
             self.tally.ticks[tick] += 1;
         } else if now_ns >= self.to_ns {
             self.shared.note_reply(now_ns);
+            if timing.due_ns < self.to_ns {
+                self.late.latencies.saturating_record(response_ns);
+            }
         }
         let judged_ns = if self.open_loop {
             timing.due_ns
@@ -289,6 +303,9 @@ impl Meter {
     pub(crate) fn unsent(&mut self, op: Op, due_ns: u64, now_ns: u64) {
         if (self.from_ns..self.to_ns).contains(&due_ns) {
             self.tally.unsent += 1;
+            self.late
+                .latencies
+                .saturating_record(now_ns.saturating_sub(due_ns));
             self.tally
                 .record(op, 0, now_ns.saturating_sub(due_ns), None);
         }
@@ -361,6 +378,16 @@ mod tests {
             meter.done(Op::Get, 0, timing(2800, 2800), reply_ms * MS);
         }
         assert_eq!(shared.longest_stall(), (1800 * MS, 3000 * MS));
+    }
+
+    #[test]
+    fn the_remainder_has_the_responses_that_the_phase_waited_for() {
+        let (mut meter, _) = meter(false);
+        meter.refresh(3000 * MS);
+        meter.done(Op::Get, 0, timing(2800, 2800), 5800 * MS);
+        meter.done(Op::Get, 0, timing(5800, 5800), 5801 * MS);
+        let latencies = meter.remainder().latencies;
+        assert!(latencies.len() == 1 && latencies.max() >= 3000 * MS);
     }
 
     #[test]

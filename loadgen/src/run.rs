@@ -6,7 +6,7 @@ use crate::generators;
 use crate::pace::Pace;
 use crate::plan::{PlanError, RunObserver, RunPlan};
 use crate::progress::ProgressDisplay;
-use crate::report::{JointRun, MemoryUnit, ReplaySummary, Report, RunEnvironment};
+use crate::report::{JVM_WARM_UP, JointRun, MemoryUnit, ReplaySummary, Report, RunEnvironment};
 use crate::spec::{Recipe, WorkloadSpec};
 use std::sync::atomic::AtomicBool;
 
@@ -46,7 +46,8 @@ pub(crate) fn run_once(
     live: &mut ProgressDisplay,
     interrupted: &AtomicBool,
 ) -> Result<Report, PlanError> {
-    let header = environment(plan.target, plan.load.seed)?;
+    let mut header = environment(plan.target, plan.load.seed)?;
+    header.has_cold_jvm &= plan.load.warmup < JVM_WARM_UP;
     let plan = &RunPlan {
         responsive_servers: header.responsive_servers(&plan.target.servers),
         ..plan.clone()

@@ -1,9 +1,9 @@
 //! Keeps passwords out of reports and messages, which users publish.
 
+use falconer_host::password_options::password_start;
 use falconer_wire::shell;
 
 const HIDDEN: &str = "***";
-const PASSWORD_OPTIONS: [&str; 3] = ["--auth", "--sasl", "--tls-password"];
 
 /// Returns a shell command as it may be shown. A password can take any form in an option, a
 /// variable, a URL or a pipe, so a command with one of these is reduced to the name of its program.
@@ -42,7 +42,7 @@ impl Word {
             "--at" => Some(Word::TimeOfCommand),
             "--during" => Some(Word::NamedCommand),
             "--restart" | "--launch" => Some(Word::Command),
-            _ => PASSWORD_OPTIONS.contains(&option).then_some(Word::Password),
+            _ => password_start(option.as_bytes(), b"").map(|_| Word::Password),
         }
     }
 

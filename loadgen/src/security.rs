@@ -1,34 +1,44 @@
-//! TLS and SASL for the connections to the servers.
+//! TLS and credentials for the connections to the servers.
 
+use crate::args::TargetArgs;
 use crate::output::warn;
 use crate::server::Server;
-use falconer_client::blocking::access::ClientSettings;
-use falconer_client::blocking::login::start_sasl;
-use falconer_client::blocking::tls_options::TlsOptions;
-use falconer_client::{ClientStream, SaslLogin, SessionError, SessionMachine};
+use falconer_client::blocking::error::CliError;
+use falconer_client::blocking::login::{split_auth, start_sasl};
+use falconer_client::{ClientStream, Password, SaslLogin, SessionError, SessionMachine};
 use rustls::ClientConfig;
 use std::io::{self, Read, Write};
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 
-/// The default is plaintext without SASL.
+/// The default is plaintext without credentials.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Security {
     pub tls: Option<Arc<ClientConfig>>,
-    /// Holds the SASL login.
-    access: ClientSettings,
+    sasl: Option<SaslLogin>,
+    /// Schemes and their credentials.
+    auth: Vec<(String, Password)>,
 }
 
 impl Security {
-    /// Builds the settings from the command line and the client configuration file.
-    pub(crate) fn of(tls: &TlsOptions, sasl: Option<SaslLogin>) -> Result<Security, String> {
-        let mut access = tls.named_access().map_err(|error| error.to_string())?;
-        let tls = access.tls_config().map_err(|error| error.to_string())?;
-        // The load generator never sends the file's `auth`.
-        access.set_auth(Vec::new());
-        if let Some(login) = sasl {
-            access.set_sasl(login);
+    /// Builds the settings for the servers of `target`, from its options and the file that they
+    /// name. As in every client command, a file's passwords go only to the hosts that it lists.
+    pub(crate) fn of(target: &TargetArgs) -> Result<Security, CliError> {
+        let mut access = target.tls.named_access()?;
+        target.credentials.apply(&mut access);
+        let names: Vec<String> = target.servers.iter().map(Server::name).collect();
+        let (permitted, withheld) = access.for_servers(&names.join(","));
+        if let Some(withheld) = withheld {
+            warn(withheld);
         }
-        Ok(Security { tls, access })
+
+        let split = |auth: &String| {
+            split_auth(auth).map(|(scheme, secret)| (scheme.into(), Password(secret.into())))
+        };
+        Ok(Security {
+            tls: permitted.tls_config()?,
+            auth: permitted.auth.iter().map(split).collect::<Result<_, _>>()?,
+            sasl: permitted.sasl,
+        })
     }
 
     /// Wraps a new `socket` to `server`.
@@ -40,22 +50,22 @@ impl Security {
         ClientStream::new(socket, self.tls.as_ref(), &server.host)
     }
 
-    /// Makes `session` authenticate with SASL after its handshake, if that is configured.
+    /// Returns a session that sends the credentials of `--auth` on each of its connections.
+    pub(crate) fn new_session<T>(&self, timeout_ms: u32, now_ns: u64) -> SessionMachine<T> {
+        let mut session = SessionMachine::new(timeout_ms, now_ns);
+        for (scheme, Password(secret)) in &self.auth {
+            session.add_credentials(scheme, secret);
+        }
+        session
+    }
+
+    /// Makes `session` authenticate with SASL after its next handshake, if that is configured.
     pub(crate) fn authenticate<T>(
         &self,
         session: &mut SessionMachine<T>,
         server: &Server,
     ) -> Result<(), SessionError> {
-        static REPORTED: Once = Once::new();
-
-        if self.access.sasl.is_none() {
-            return Ok(());
-        }
-        let (permitted, withheld) = self.access.for_servers(&server.host);
-        if let Some(withheld) = withheld {
-            REPORTED.call_once(|| warn(withheld));
-        }
-        permitted.sasl.as_ref().map_or(Ok(()), |login| {
+        self.sasl.as_ref().map_or(Ok(()), |login| {
             start_sasl(login, &server.host).map(|exchange| session.use_sasl(exchange))
         })
     }

@@ -264,7 +264,9 @@ pub(crate) struct Tally {
     pub lag: Latencies,
     /// Operations that were due but never sent. The histograms include their waiting time.
     pub unsent: u64,
-    /// Counts by error code. Requests lost with their connection count as -4 (`ConnectionLoss`).
+    /// Requests that were lost with their connection.
+    pub unanswered: u64,
+    /// Counts of the unexpected error codes.
     pub codes: BTreeMap<i32, u64>,
     pub misses: BTreeMap<ViolationKind, u64>,
     pub examples: Vec<String>,
@@ -290,6 +292,7 @@ impl Tally {
             servers: vec![latencies(); servers],
             lag: latencies(),
             unsent: 0,
+            unanswered: 0,
             codes: BTreeMap::new(),
             misses: BTreeMap::new(),
             examples: Vec::new(),
@@ -353,6 +356,7 @@ impl Tally {
             .add(&other.recorded_latencies)
             .expect("same bounds");
         self.unsent += other.unsent;
+        self.unanswered += other.unanswered;
         self.disconnects += other.disconnects;
         self.expiries += other.expiries;
         self.events += other.events;

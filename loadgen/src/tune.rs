@@ -3,18 +3,20 @@
 //! The search tries the shipped profiles, then changes one setting at a time, and keeps each change
 //! that helps. A candidate gets a full rating only if it sustains a rate just above the best so far.
 //! The search is biased towards lucky runs, so it only nominates a candidate. New rounds, which
-//! alternate between the candidate and the default, decide whether the gain exceeds the noise.
+//! alternate between the candidate and the baseline, decide whether the gain exceeds the noise. The
+//! baseline is the default or the user's profile, and a candidate holds only its changes to that.
 
 use crate::args::TuneArgs;
 use crate::arrivals::{RateStep, Schedule};
 use crate::knee;
-use crate::knob::{Knob, Settings, shipped_profiles};
+use crate::knob::{Knob, Settings};
 use crate::local::{LocalBench, bench_load, profile_text};
 use crate::output::{check_file, print, print_line};
 use crate::pace::search_rate_min;
 use crate::plan::PlanError;
+use crate::profile::Profile;
 use crate::progress::ProgressDisplay;
-use crate::report::{Limit, si};
+use crate::report::{DoubtCounts, Limit, qualified, si};
 use crate::significance::Ratio;
 use falconer_host::table::markdown_table;
 use std::cell::OnceCell;
@@ -39,7 +41,11 @@ const OUT_OF_TIME: &str = "not tested within --budget";
 fn label(settings: &Settings) -> String {
     let mut rest = settings.clone();
     let mut parts = Vec::new();
-    for (name, profile) in shipped_profiles() {
+    for Profile {
+        name,
+        settings: profile,
+    } in Profile::promising()
+    {
         if is_included(&profile, &rest) {
             parts.push(format!("the {name} profile"));
             rest.retain(|key, _| !profile.contains_key(key));
@@ -64,7 +70,11 @@ fn changes(knobs: &[Knob], cpus: usize) -> Vec<Settings> {
     let mut changes = Vec::new();
     let mut knobs = knobs.to_vec();
     if knobs.is_empty() {
-        changes.extend(shipped_profiles().into_iter().map(|(_, profile)| profile));
+        changes.extend(
+            Profile::promising()
+                .into_iter()
+                .map(|profile| profile.settings),
+        );
         knobs = Knob::defaults(cpus);
     }
     for Knob { key, values } in knobs {
@@ -80,17 +90,22 @@ fn changes(knobs: &[Knob], cpus: usize) -> Vec<Settings> {
 enum Rating {
     /// A candidate of the search, which is of use only if it sustains this rate.
     Above(f64),
-    /// A round of the confirmation, or 0 for the default's first rating.
+    /// A round of the confirmation, or 0 for the baseline's first rating.
     Round(u32),
 }
 
 /// The result of a search and its confirmation.
 #[derive(Default)]
 struct Tuning {
+    /// The name of the user's profile, if the search starts from one.
+    profile: Option<String>,
+    /// The numbers of candidates that were rated, and that the budget had no time for.
+    tested: usize,
+    untested: usize,
     /// One table row per tested candidate: its settings, its rate and the decision.
     trials: Vec<Vec<String>>,
     candidate: Settings,
-    /// The rates of the default and of the candidate in each round of the confirmation.
+    /// The rates of the baseline and of the candidate in each round of the confirmation.
     rounds: Vec<(f64, f64)>,
     is_interrupted: bool,
 }
@@ -100,12 +115,16 @@ impl Tuning {
     /// use. `has_time` tells whether a number of further ratings fits the budget. After an
     /// interrupt, the result has the ratings so far.
     fn run(
+        profile: Option<&str>,
         changes: &[Settings],
         rounds: u32,
         has_time: impl Fn(u32) -> bool,
         mut measure: impl FnMut(&Settings, Rating) -> Result<f64, PlanError>,
     ) -> Result<Tuning, PlanError> {
-        let mut tuning = Tuning::default();
+        let mut tuning = Tuning {
+            profile: profile.map(Into::into),
+            ..Tuning::default()
+        };
         // A candidate is of no use without its confirmation.
         let outcome = tuning
             .search(changes, || has_time(1 + 2 * rounds), &mut measure)
@@ -126,7 +145,7 @@ impl Tuning {
         let default = Settings::new();
         let mut best = measure(&default, Rating::Round(0))?;
         self.trials
-            .push(vec![label(&default), si(best), String::new()]);
+            .push(vec![self.column().into(), si(best), String::new()]);
 
         for change in changes {
             if is_included(change, &self.candidate) {
@@ -137,24 +156,26 @@ impl Tuning {
             let name = label(&settings);
             if !has_time() {
                 self.trials.push(vec![name, "-".into(), OUT_OF_TIME.into()]);
+                self.untested += 1;
                 continue;
             }
 
             let needed = best * GAIN_MIN;
-            self.trials
-                .push(match measure(&settings, Rating::Above(needed)) {
-                    Ok(rate) if rate >= needed => {
-                        best = rate;
-                        self.candidate = settings;
-                        vec![name, si(rate), "kept".into()]
-                    }
-                    Ok(0.0) => vec![name, format!("below {}", si(needed)), String::new()],
-                    Ok(rate) => vec![name, si(rate), String::new()],
-                    Err(error @ PlanError::ServerStart(_)) => {
-                        vec![name, "-".into(), error.to_string()]
-                    }
-                    Err(error) => return Err(error),
-                });
+            let rated = measure(&settings, Rating::Above(needed));
+            self.tested += usize::from(rated.is_ok());
+            self.trials.push(match rated {
+                Ok(rate) if rate >= needed => {
+                    best = rate;
+                    self.candidate = settings;
+                    vec![name, si(rate), "kept".into()]
+                }
+                Ok(0.0) => vec![name, format!("below {}", si(needed)), String::new()],
+                Ok(rate) => vec![name, si(rate), String::new()],
+                Err(error @ PlanError::ServerStart(_)) => {
+                    vec![name, "-".into(), error.to_string()]
+                }
+                Err(error) => return Err(error),
+            });
         }
         Ok(())
     }
@@ -196,27 +217,52 @@ impl Tuning {
             .then_some(&self.candidate)
     }
 
+    /// Names the baseline in a table.
+    fn column(&self) -> &str {
+        self.profile.as_deref().unwrap_or("default")
+    }
+
+    /// Names the baseline in a sentence.
+    fn baseline(&self) -> &str {
+        self.profile.as_deref().unwrap_or("the default")
+    }
+
     fn verdict(&self) -> String {
+        let baseline = self.baseline();
         // Whoever stops when the rounds look good would turn noise into a gain.
         if self.is_interrupted && !self.candidate.is_empty() {
             let name = label(&self.candidate);
             return format!("Interrupted. The best candidate so far, {name}, is not confirmed.");
         }
         if self.is_interrupted {
-            return "Interrupted. No candidate has beaten the default so far.".into();
+            return format!("Interrupted. No candidate has beaten {baseline} so far.");
         }
-        if self.trials[1..].iter().all(|trial| trial[2] == OUT_OF_TIME) {
-            return "No candidate was tested: raise --budget, or lower --rounds or -d.".into();
+        if self.tested == 0 {
+            return "No candidate was tested.".into();
         }
+        if self.untested == 0 {
+            return self.conclusion();
+        }
+        format!(
+            "{} Only {} of {} candidates were tested within --budget.",
+            self.conclusion(),
+            self.tested,
+            self.tested + self.untested
+        )
+    }
+
+    fn conclusion(&self) -> String {
+        let baseline = self.baseline();
         let Some(Ratio { middle, low, high }) = self.ratio() else {
-            return "Nothing beats the default beyond noise.".into();
+            return format!("Nothing beats {baseline} beyond noise.");
         };
-        let gain =
-            format!("{middle:.2} times the default's rate (95% interval {low:.2} to {high:.2})");
+        let gain = format!(
+            "{middle:.2} times the rate of {baseline} (95% interval {low:.2} to {high:.2})"
+        );
         match self.winner() {
             Some(settings) => format!("Best: {}. It sustains {gain}.", label(settings)),
             None => format!(
-                "Nothing beats the default beyond noise. The best candidate, {}, sustains {gain}.",
+                "Nothing beats {baseline} beyond noise. The best candidate, {}, sustains {gain}.",
                 label(&self.candidate)
             ),
         }
@@ -233,7 +279,11 @@ impl Tuning {
             text += "\n";
             text += &markdown_table(
                 &[
-                    header(["confirmation", "default, ops/s", "candidate, ops/s"]),
+                    header([
+                        "confirmation",
+                        &format!("{}, ops/s", self.column()),
+                        "candidate, ops/s",
+                    ]),
                     rounds.collect(),
                 ]
                 .concat(),
@@ -270,10 +320,20 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
         .knobs
         .iter()
         .try_for_each(|knob| bench.check_key(&knob.key, &knob.values[0]))?;
-    let changes = changes(&options.knobs, bench.cpus);
+    let profile = options.profile.as_ref();
+    profile.map_or(Ok(()), |profile| bench.check_profile(profile))?;
+    let profile_name = profile.map(|profile| &*profile.name);
+    let baseline = profile.map_or_else(Settings::new, |profile| profile.settings.clone());
+    let on_baseline = |change: &Settings| {
+        let mut settings = baseline.clone();
+        settings.extend(change.clone());
+        settings
+    };
+    let mut changes = changes(&options.knobs, bench.cpus);
+    changes.retain(|change| !is_included(change, &baseline));
     let started = Instant::now();
     let candidates = changes.len() as u32;
-    let saturated = bench.run(&bench.start(&Settings::new())?, &workload, load, None)?;
+    let saturated = bench.run(&bench.start(&baseline)?, &workload, load, None)?;
     if saturated.ops == 0 {
         return Err(PlanError::Refused(format!(
             "the workload {} completed no operations, so there is no rate to tune",
@@ -312,11 +372,13 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
     let mut runs = 0;
     let mut invalid_runs = 0;
     let mut starved_runs = 0;
-    // The first rating, which is the default's. Later searches start near it, and give up far below
+    let mut doubts = DoubtCounts::default();
+    // The first rating, which is the baseline's. Later searches start near it, and give up far below
     // it.
     let mut reference: Option<f64> = None;
     let mut measure = |settings: &Settings, rating: Rating| {
-        let server = bench.start(settings)?;
+        let server = bench.start(&on_baseline(settings))?;
+        let mut last_doubt = None;
         let mut at_rate = |rate: f64| {
             if rate < reference.map_or(rate_min, |reference| reference / 4.0) {
                 return Err(PlanError::NoRate {
@@ -330,6 +392,7 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
             };
             let report = bench.run(&server, &workload, load, Some(schedule))?;
             runs += 1;
+            last_doubt = report.doubt();
             if knee::is_inconclusive(rate, &options.goal, &report) {
                 invalid_runs += 1;
                 let limit = report.limited_by().map(|limit| limit.kind);
@@ -351,6 +414,7 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
         };
         let round = match rating {
             Rating::Above(needed) if !knee::sustains(needed, &options.goal, &mut at_rate)? => {
+                doubts.add(last_doubt);
                 return Ok(0.0);
             }
             Rating::Above(_) => 0,
@@ -364,7 +428,10 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
             &options.goal,
             at_rate,
         ) {
-            Err(PlanError::NoRate { .. }) if reference.is_some() => 0.0,
+            Err(PlanError::NoRate { .. }) if reference.is_some() => {
+                doubts.add(last_doubt);
+                0.0
+            }
             Err(PlanError::NoRate { .. }) if invalid_runs * 2 > runs => {
                 return Err(PlanError::Refused(inconclusive(
                     invalid_runs,
@@ -374,40 +441,54 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
             }
             Err(PlanError::NoRate { .. }) => {
                 return Err(PlanError::Refused(format!(
-                    "the default settings meet {} at no rate; relax --goal",
+                    "{} meets {} at no rate; relax --goal",
+                    profile_name.unwrap_or("the default"),
                     options.goal
                 )));
             }
-            // The completed rate also varies with the random arrivals.
-            found => found.map(|report| report.offered_per_s.unwrap_or(report.ops_per_s))?,
+            found => {
+                let report = found?;
+                doubts.add(report.doubt());
+                // The completed rate also varies with the random arrivals.
+                report.offered_per_s.unwrap_or(report.ops_per_s)
+            }
         };
         reference.get_or_insert(rate);
         Ok(rate)
     };
     let ratings = 1 + candidates + 2 * options.rounds;
     let tuning = live.with_bar("ratings", ratings.into(), |live| {
-        Tuning::run(&changes, options.rounds, has_time, |settings, rating| {
-            let rate = measure(settings, rating).inspect(|rate| {
-                let result = match rate {
-                    0.0 => "no gain".into(),
-                    rate => format!("{} ops/s", si(*rate)),
-                };
-                live.announce(&format!("{}: {result}", label(settings)))
-            });
-            live.advance(1);
-            rate
-        })
+        Tuning::run(
+            profile_name,
+            &changes,
+            options.rounds,
+            has_time,
+            |settings, rating| {
+                let rate = measure(settings, rating).inspect(|rate| {
+                    let result = match rate {
+                        0.0 => "no gain".into(),
+                        rate => format!("{} ops/s", si(*rate)),
+                    };
+                    let unchanged = profile_name.filter(|_| settings.is_empty());
+                    let name = unchanged.map_or_else(|| label(settings), Into::into);
+                    live.announce(&format!("{name}: {result}"))
+                });
+                live.advance(1);
+                rate
+            },
+        )
     })?;
 
     let goal = format!(
         "Goal: the highest rate of the workload {} with {}.",
         workload.0, options.goal
     );
-    let verdict = tuning.verdict();
+    let verdict = qualified(tuning.verdict(), doubts.text("ratings"));
     let machine = bench.describe(&saturated.header);
     let limit = saturated.limited_by().map_or(String::new(), |limit| {
         let rate = si(saturated.ops_per_s);
-        format!("Without the goal, the default reached {rate} ops/s, limited by {limit}.\n")
+        let baseline = tuning.baseline();
+        format!("Without the goal, {baseline} reached {rate} ops/s, limited by {limit}.\n")
     });
     print(format_args!(
         "{verdict}\n\n{goal}\n{limit}{machine}\n\n{}",
@@ -416,16 +497,25 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
     if let Some(trace) = &workload.1.trace {
         print_line(format_args!("\nThe trace has {}.", trace.header));
     }
-    if invalid_runs > 0 {
-        let why = inconclusive(invalid_runs, starved_runs, runs);
-        print_line(format_args!("\nA gain may be hidden: {why}."));
-    }
     // An unfinished search must not replace the profile of a finished one.
     if tuning.is_interrupted {
         print_line("\nNo profile was written.");
         return Err(PlanError::Interrupted);
     }
-    let settings = tuning.winner().map_or(String::new(), profile_text);
+    if tuning.tested == 0 {
+        let advice = match rating_time.get().filter(|_| tuning.untested > 0) {
+            Some(rating_time) => format!(
+                "one candidate and its confirmation need a --budget of about {} s, or lower \
+                 --rounds or -d",
+                (*rating_time * (2 + 2 * options.rounds)).as_secs() + 1
+            ),
+            None => "give --try values that the server accepts and does not have yet".into(),
+        };
+        return Err(PlanError::Refused(format!(
+            "no candidate was tested, so no profile was written; {advice}"
+        )));
+    }
+    let settings = profile_text(&on_baseline(tuning.winner().unwrap_or(&Settings::new())));
     let file = options.output.display();
     std::fs::write(
         &options.output,
@@ -437,7 +527,10 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
             "\nWrote {file}. Use it with `falconer serve --profile {}`.",
             falconer_wire::shell::quote(&file)
         )),
-        None => print_line(format_args!("\nWrote {file}, which changes no setting.")),
+        None => print_line(format_args!(
+            "\nWrote {file}, which has the settings of {}.",
+            tuning.baseline()
+        )),
     }
     Ok(())
 }
@@ -465,7 +558,7 @@ mod tests {
                 && settings.contains_key("tuning.wake_window_us");
             Ok(if has_both { 1300.0 } else { 1000.0 })
         };
-        let tuning = Tuning::run(&changes(&[], 8), 5, |_| true, measure).unwrap();
+        let tuning = Tuning::run(None, &changes(&[], 8), 5, |_| true, measure).unwrap();
         assert_eq!(label(tuning.winner().unwrap()), "the throughput profile");
         assert_eq!(rated[..2], ["default", "the throughput profile"]);
     }
@@ -474,6 +567,7 @@ mod tests {
     fn a_real_gain_is_found_and_confirmed() {
         let mut rng = XorShiftRng::new(1);
         let tuning = Tuning::run(
+            None,
             &knobs(),
             5,
             |_| true,
@@ -504,6 +598,7 @@ mod tests {
         let mut rng = XorShiftRng::new(1);
         let mut tune = |_| {
             Tuning::run(
+                None,
                 &knobs(),
                 5,
                 |_| true,
@@ -540,6 +635,7 @@ mod tests {
                 Ok(if settings.is_empty() { 1000.0 } else { 2000.0 })
             };
             let tuning = Tuning::run(
+                None,
                 &knobs(),
                 5,
                 |more| ratings.get() + more <= ratings_max,
@@ -578,7 +674,7 @@ mod tests {
                 left.next().unwrap()?;
                 Ok(if settings.is_empty() { 1000.0 } else { 2000.0 })
             };
-            let tuning = Tuning::run(&knobs(), 5, |_| true, measure).unwrap();
+            let tuning = Tuning::run(None, &knobs(), 5, |_| true, measure).unwrap();
             assert!(tuning.verdict().starts_with(verdict), "{ratings}");
             assert_eq!(tuning.tables().contains("kept"), ratings > 0);
         }
@@ -594,7 +690,7 @@ mod tests {
             }
         };
         assert!(matches!(
-            Tuning::run(&knobs(), 5, |_| true, measure),
+            Tuning::run(None, &knobs(), 5, |_| true, measure),
             Err(PlanError::Incorrect(_))
         ));
     }

@@ -30,6 +30,7 @@ const REPORTING: &[&str] = &["", "replay", "merge", "fill", "clean"];
 const RESTARTED_ONLY: &[&str] = &[
     "servers",
     "metrics",
+    "auth",
     "sasl",
     "acl",
     "force",

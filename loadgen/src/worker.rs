@@ -85,6 +85,8 @@ pub(crate) enum WorkerEvent {
 pub(crate) struct WorkerOutcome {
     pub tally: Tally,
     pub ledger: Ledger,
+    /// See [`Meter::remainder`].
+    pub remainder: SecondHistogram,
 }
 
 /// An event loop and its connections.
@@ -174,11 +176,13 @@ impl<W: Workload> Worker<W> {
         if let Some(violation) = self.workload.unfinished().filter(|_| result.is_ok()) {
             self.meter.violation(violation);
         }
+        let remainder = self.meter.remainder();
         let tally = self.meter.tally;
         match result {
             Ok(()) => WorkerOutcome {
                 tally,
                 ledger: self.workload.ledger(),
+                remainder,
             },
             Err(error) => {
                 notify(WorkerEvent::Failed(error));
@@ -186,6 +190,7 @@ impl<W: Workload> Worker<W> {
                 WorkerOutcome {
                     tally,
                     ledger: Ledger::default(),
+                    remainder,
                 }
             }
         }

@@ -23,14 +23,16 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
-pub(crate) const SASL_VARIABLE: &str = "FALCONER_SASL";
+const AUTH_VARIABLE: &str = "FALCONER_AUTH";
+const SASL_VARIABLE: &str = "FALCONER_SASL";
 
 /// One generator's share of a run: the original command line, and what differs from it.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Job {
     pub version: String,
     pub arguments: Vec<String>,
-    /// The value of [`SASL_VARIABLE`].
+    /// The values of [`AUTH_VARIABLE`] and [`SASL_VARIABLE`].
+    pub auth: Option<String>,
     pub sasl: Option<String>,
     pub workload: String,
     /// The size of the workload's file, which follows the job; `None` for a built-in workload.
@@ -60,6 +62,7 @@ fn job(name: &str, plan: &RunPlan<'_>, index: usize) -> Job {
         arguments: std::env::args_os()
             .map(|word| word.to_string_lossy().into_owned())
             .collect(),
+        auth: std::env::var(AUTH_VARIABLE).ok(),
         sasl: std::env::var(SASL_VARIABLE).ok(),
         workload: name.into(),
         file_bytes: None,

@@ -32,19 +32,15 @@ pub(crate) fn prepare(target: &TargetArgs, directories: &[String]) -> Result<Roo
                 children: children.len(),
             });
         }
-        Some(children) => {
-            let has_data = check_data(&mut control, target)?;
-            // Only a root with test nodes in it can be what an earlier run has left.
-            if has_data || children.is_empty() {
-                RootOwner::User
-            } else {
-                RootOwner::Generator
+        // Even a root without data may be the user's, with an ACL or a quota that a new one lacks.
+        Some(_) => {
+            check_data(&mut control, target)?;
+            if target.force {
+                control.remove_descendants(root)?;
             }
+            RootOwner::User
         }
     };
-    if target.force {
-        owner.remove_test_nodes(&mut control, root)?;
-    }
     control.create_path(root)?;
     control.create_all(directories)?;
     control.close()?;

@@ -174,15 +174,6 @@ impl Report {
             })
     }
 
-    /// Returns why a run is invalid, in a few words, or `None` if it is valid.
-    pub(crate) fn invalid_because(&self) -> Option<&'static str> {
-        self.slow_generator()?;
-        Some(match self.other_work() {
-            Some(_) => "other work on the machine was the bottleneck",
-            None => "the generator was the bottleneck",
-        })
-    }
-
     /// Returns the resource that had no time left, if there is one.
     fn exhausted(&self) -> Option<Bottleneck> {
         let threads = self.request_threads();
@@ -196,7 +187,7 @@ impl Report {
 
     /// Other work is the limit only if a thread of the run went without a core. A busy neighbour on
     /// another core does no harm.
-    fn other_work(&self) -> Option<Bottleneck> {
+    pub(super) fn other_work(&self) -> Option<Bottleneck> {
         let stolen = self.host.as_ref()?.stolen_percent;
         if stolen >= STARVED_PERCENT {
             return Some(Bottleneck::new(
@@ -237,7 +228,7 @@ impl Report {
         Some(Bottleneck::new(Limit::OtherWork, cause, advice))
     }
 
-    fn slow_generator(&self) -> Option<Bottleneck> {
+    pub(super) fn slow_generator(&self) -> Option<Bottleneck> {
         let why = self.generator.invalid.first()?;
         // Each reason ends with its remedy in parentheses.
         let (why, advice) = why

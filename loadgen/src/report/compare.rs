@@ -1,7 +1,7 @@
 //! Compares services under the same load. Rounds alternate their order (A B, B A), so that drift on
 //! the machine affects all of them equally. Every ratio is printed with its confidence interval.
 
-use super::{ReplaySummary, Report, si, us_text};
+use super::{DoubtCounts, ReplaySummary, Report, qualified, si, us_text};
 use crate::significance::Ratio;
 use crate::stats::distinct_examples;
 use falconer_host::table::markdown_table;
@@ -123,6 +123,21 @@ fn compared(sides: &[SideReports]) -> usize {
     (MEASURES.iter().filter(has).count() * (sides.len() - 1)).max(1)
 }
 
+/// Returns why the ratios of these sides cannot be trusted, or `None` if they can.
+fn unreliable_because(first: &SideReports, other: &SideReports) -> Option<String> {
+    let mut counts = DoubtCounts::default();
+    for report in first.reports.iter().chain(&other.reports) {
+        counts.add(report.doubts());
+    }
+    let why = counts.text("runs")?;
+    let header = &first.reports.first()?.header;
+    let load = header.load_average.split(' ').next();
+    Some(match load.filter(|load| !load.is_empty()) {
+        Some(load) => format!("{why} (load average {load} on {} cores)", header.cores),
+        None => why,
+    })
+}
+
 /// Returns a sentence for each side with wrong results, and then for each comparison of a correct
 /// side with a correct first one.
 pub(crate) fn verdicts(sides: &[SideReports]) -> Vec<String> {
@@ -172,7 +187,9 @@ pub(crate) fn verdicts(sides: &[SideReports]) -> Vec<String> {
     let comparable = sides[1..]
         .iter()
         .filter(|other| first.errors() == 0 && other.errors() == 0);
-    wrong.chain(comparable.map(verdict)).collect()
+    wrong
+        .chain(comparable.map(|other| qualified(verdict(other), unreliable_because(first, other))))
+        .collect()
 }
 
 /// Returns the first few errors of each side.
@@ -226,7 +243,7 @@ pub(super) fn replay_notes(sides: &[SideReports]) -> Vec<String> {
 }
 
 /// Returns a table of medians with their ranges, and each side's ratio to the first. Significant
-/// differences are bold in Markdown.
+/// differences are bold in Markdown, unless they cannot be trusted.
 pub(crate) fn rows(sides: &[SideReports]) -> Vec<Vec<String>> {
     let mut rows = vec![vec![String::new()]];
     rows[0].push(sides[0].name.clone());
@@ -270,7 +287,12 @@ pub(crate) fn rows(sides: &[SideReports]) -> Vec<Vec<String>> {
                         format!("{:.2}x (too few rounds)", ratio.middle)
                     }
                     Some(ratio) => {
-                        let mark = if ratio.is_significant() { "**" } else { "" };
+                        let is_reliable = unreliable_because(&sides[0], side).is_none();
+                        let mark = if is_reliable && ratio.is_significant() {
+                            "**"
+                        } else {
+                            ""
+                        };
                         format!(
                             "{mark}{:.2}x{mark} ({:.2} to {:.2})",
                             ratio.middle, ratio.low, ratio.high
@@ -321,22 +343,6 @@ pub(crate) fn distribution(sides: &[SideReports]) -> Vec<(f64, Vec<f64>)> {
         .collect()
 }
 
-/// Returns a warning if the generator was the bottleneck in any run.
-pub(crate) fn generator_warning(sides: &[SideReports]) -> Option<String> {
-    let runs = sides.iter().map(|side| side.reports.len()).sum::<usize>();
-    let mut reasons: Vec<&str> = sides
-        .iter()
-        .flat_map(|side| &side.reports)
-        .filter_map(Report::invalid_because)
-        .collect();
-    reasons.sort_unstable();
-    let usual = reasons.get(reasons.len() / 2)?;
-    Some(format!(
-        "In {} of {runs} runs {usual}: only the CPU time is reliable.",
-        reasons.len()
-    ))
-}
-
 /// Formats the comparison as Markdown, starting with the result.
 pub(crate) fn text(sides: &[SideReports]) -> String {
     let mut spread = vec![
@@ -371,7 +377,13 @@ pub(crate) fn json(sides: &[SideReports]) -> String {
             .filter_map(|(measure, ratio)| Some((measure, ratio?)));
         let entry = |(measure, ratio): (&str, Ratio)| {
             let significant = ratio.is_significant();
-            json!({"side": side.name, "measure": measure, "ratio": ratio, "significant": significant})
+            json!({
+                "side": side.name,
+                "measure": measure,
+                "ratio": ratio,
+                "significant": significant,
+                "unreliable": unreliable_because(&sides[0], side),
+            })
         };
         ratios.map(entry).collect::<Vec<_>>()
     };
@@ -427,6 +439,26 @@ mod tests {
             ["B and A: no significant difference in 3 rounds"]
         );
         assert!(verdicts(&[side("A", &[1.0]), side("B", &[9.0])])[0].contains("one round"));
+    }
+
+    #[test]
+    fn a_difference_that_cannot_be_trusted_says_so_and_is_not_bold() {
+        let mut sides = [
+            side("A", &[400.0, 200.0, 100.0, 50.0]),
+            side("B", &[800.0, 404.0, 199.0, 100.0]),
+        ];
+        let disturbed = &mut sides[0].reports[0];
+        disturbed.header.has_cold_jvm = true;
+        disturbed.generator.invalid.push("it lagged".into());
+        let text = text(&sides);
+        assert!(
+            text.lines().next().unwrap().ends_with(
+                "UNRELIABLE: the generator was the bottleneck in 1 of 8 runs, and ZooKeeper's JVM \
+                 was cold (use -w 20) in 1 of 8 runs."
+            ),
+            "{text}"
+        );
+        assert!(text.contains("2.00x") && !text.contains("**"), "{text}");
     }
 
     #[test]

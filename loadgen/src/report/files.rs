@@ -1,7 +1,7 @@
 //! Report files for other tools: per-second CSV, a Markdown table, and the latency distribution as
 //! `.hgrm`. All derive from the same values as the JSON report.
 
-use super::{Report, us_text};
+use super::{Report, qualified, us_text};
 use falconer_host::table::markdown_table;
 use std::fmt::Write;
 
@@ -59,11 +59,15 @@ pub(crate) fn md(report: &Report) -> String {
     if let Some(headline) = report.wrong_headline() {
         let _ = writeln!(out, "**WRONG**: {headline}.\n");
     }
-    let _ = writeln!(
-        out,
-        "{:.0} ops/s over {:.1} s, {} errors.\n",
+    let mut headline = format!(
+        "{:.0} ops/s over {:.1} s, {} errors",
         report.ops_per_s, report.seconds, report.errors
     );
+    if report.unanswered > 0 {
+        headline += &format!(", {} requests unanswered", report.unanswered);
+    }
+    out += &qualified(headline + ".", report.unreliable_because());
+    out += "\n\n";
     if let Some(limit) = report.limited_by().filter(|_| report.is_clean()) {
         let _ = writeln!(out, "Limited by {limit}.\n");
     }

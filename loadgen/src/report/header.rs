@@ -19,6 +19,10 @@ const DISK_PROBE: Duration = Duration::from_secs(2);
 
 const ROUND_TRIPS: usize = 21;
 
+/// A JVM has compiled the paths of a load after this warm-up, or after this many requests.
+pub(crate) const JVM_WARM_UP: Duration = Duration::from_secs(20);
+const JVM_WARM_REQUESTS: u64 = 500_000;
+
 /// Results of sequential 4 KiB durable writes, measured before the run.
 #[derive(Clone, Serialize, Deserialize, Debug, Default)]
 #[serde(default)]
@@ -58,6 +62,8 @@ pub(crate) struct RunEnvironment {
     pub servers: Vec<String>,
     /// Each server's version and mode, from `srvr`.
     pub server_versions: Vec<String>,
+    /// One of the servers is a ZooKeeper that has had too little load to run at its full speed.
+    pub has_cold_jvm: bool,
     /// The first server's response to `conf`.
     pub server_configuration: Vec<String>,
     /// Median latency of a few reads on the first server, measured before the run.
@@ -99,6 +105,7 @@ impl RunEnvironment {
                 .iter()
                 .map(|response| version_and_mode(response))
                 .collect(),
+            has_cold_jvm: responses.iter().any(|response| is_cold_jvm(response)),
             // Avoid a second timeout if the server did not respond to `srvr`.
             server_configuration: if responses[0].is_empty() {
                 Vec::new()
@@ -153,6 +160,14 @@ fn round_trip_us(server: &Server, security: &Security) -> Option<f64> {
     Some(times_ns[ROUND_TRIPS / 2] as f64 / 1000.0)
 }
 
+/// Judges by the response to `srvr`. Keeper's starts differently, and Falconer's names it.
+fn is_cold_jvm(response: &str) -> bool {
+    let after = |name: &str| response.lines().find_map(|line| line.strip_prefix(name));
+    let is_jvm = after("Zookeeper version:").is_some_and(|version| !version.contains("falconer"));
+    let received = after("Received:").and_then(|count| count.trim().parse::<u64>().ok());
+    is_jvm && received.is_some_and(|count| count < JVM_WARM_REQUESTS)
+}
+
 /// Extracts a string such as "3.9.3-… standalone" from the response to `srvr`.
 fn version_and_mode(response: &str) -> String {
     let after = |name: &str| {
@@ -172,6 +187,21 @@ fn version_and_mode(response: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_zookeeper_with_few_requests_is_cold() {
+        for (response, expected) in [
+            ("Zookeeper version: 3.9.3-c266\nReceived: 12\n", true),
+            ("Zookeeper version: 3.9.3-c266\nReceived: 9000000\n", false),
+            (
+                "Zookeeper version: 3.9.5-falconer-0.7.0\nReceived: 1\n",
+                false,
+            ),
+            ("ClickHouse Keeper version: v25.1\nReceived: 1\n", false),
+        ] {
+            assert_eq!(is_cold_jvm(response), expected, "{response}");
+        }
+    }
 
     #[test]
     fn version_and_mode_are_found() {

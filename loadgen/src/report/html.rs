@@ -3,7 +3,7 @@
 
 use super::chart::{Axis, Chart, ChartSeries, Scale, bars, escape};
 use super::compare::{self, SideReports};
-use super::{Bottleneck, CurvePoint, Limit, Report, curve_rows, si, us_text};
+use super::{Bottleneck, CurvePoint, Limit, Report, curve_rows, qualified, si, us_text};
 use crate::coordinator::SecondStats;
 use std::fmt::Write;
 
@@ -132,7 +132,9 @@ fn summary(body: &mut String, report: &Report) {
         Some(all) => format!("{rate} operations per second, p99 {}", us_text(all.p99_us)),
         None => format!("{rate} operations per second"),
     };
-    let headline = report.wrong_headline().unwrap_or(headline);
+    let headline = report
+        .wrong_headline()
+        .unwrap_or_else(|| qualified(headline, report.unreliable_because()));
     let _ = write!(
         body,
         "<p class=\"quiet\">{}</p><h1>{}</h1>",
@@ -165,7 +167,13 @@ fn summary(body: &mut String, report: &Report) {
         .invalid
         .iter()
         .map(|why| format!("This run is invalid: {why}"));
-    for text in invalid.chain(report.ended_early.clone()) {
+    let unanswered = (report.unanswered > 0).then(|| {
+        format!(
+            "{} requests were lost with their connection.",
+            report.unanswered
+        )
+    });
+    for text in invalid.chain(unanswered).chain(report.ended_early.clone()) {
         let _ = write!(body, "<p class=\"bad\">{}</p>", escape(&text));
     }
     let latencies = report.all.iter().flat_map(|all| {
@@ -243,11 +251,6 @@ fn over_time(body: &mut String, report: &Report) {
     }];
     section(body, "Throughput over time", &chart(operations, COUNT));
 
-    let mut longest: Vec<(f64, f64)> = series(|row| row.max_us);
-    // The operations that end a stall after the last second are in no row.
-    if report.longest_stall_at_s + report.longest_stall_ms / 1000.0 >= report.rows.len() as f64 {
-        longest.push((report.seconds, report.longest_stall_ms * 1000.0));
-    }
     let latencies = vec![
         ChartSeries {
             name: "p50",
@@ -259,7 +262,7 @@ fn over_time(body: &mut String, report: &Report) {
         },
         ChartSeries {
             name: "max",
-            points: longest,
+            points: series(|row| row.max_us),
         },
     ];
     section(body, "Latency over time", &chart(latencies, LATENCY));
@@ -374,9 +377,6 @@ pub(crate) fn compare_html(sides: &[SideReports]) -> String {
     error_list(&mut body, &compare::wrong_examples(sides));
     for note in compare::replay_notes(sides) {
         body += &format!("<p>{}</p>", escape(&note));
-    }
-    if let Some(why) = &compare::generator_warning(sides) {
-        body += &format!("<p class=\"bad\">{}</p>", escape(why));
     }
     let rows: Vec<Vec<String>> = compare::rows(sides)
         .into_iter()

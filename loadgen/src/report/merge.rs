@@ -228,6 +228,8 @@ impl Report {
         self.unsent += other.unsent;
         self.errors += other.errors;
         self.disconnects += other.disconnects;
+        self.unanswered += other.unanswered;
+        self.header.has_cold_jvm |= other.header.has_cold_jvm;
         self.expiries += other.expiries;
         self.events += other.events;
         self.events_unchecked |= other.events_unchecked;

@@ -6,6 +6,7 @@
 mod bottleneck;
 pub(crate) mod chart;
 pub(crate) mod compare;
+mod doubt;
 mod files;
 mod header;
 mod host_load;
@@ -16,8 +17,9 @@ mod server_load;
 mod text;
 
 pub(crate) use bottleneck::{Bottleneck, Limit};
+pub(crate) use doubt::{Doubt, DoubtCounts, qualified};
 pub(crate) use files::{csv, curve_rows, hgrm, md};
-pub(crate) use header::{DiskProbe, RunEnvironment};
+pub(crate) use header::{DiskProbe, JVM_WARM_UP, RunEnvironment};
 pub(crate) use html::{compare_html, html};
 pub(crate) use merge::{JointRun, combine, merge};
 pub(crate) use replay::ReplaySummary;
@@ -179,6 +181,8 @@ pub(crate) struct Report {
     /// Number of nodes and directories verified by the final check.
     pub checked_at_end: Option<u64>,
     pub disconnects: u64,
+    /// Requests that were lost with their connection. They are no incorrect results.
+    pub unanswered: u64,
     pub expiries: u64,
     pub events: u64,
     /// The workload counts its watch events, but does not predict them.
@@ -335,6 +339,7 @@ impl Report {
             examples: tally.examples.clone(),
             ended_early: measured.ended_early.clone(),
             disconnects: tally.disconnects,
+            unanswered: tally.unanswered,
             expiries: tally.expiries,
             events: tally.events,
             catch_up_s: (tally.catch_up_ns > 0).then(|| tally.catch_up_ns as f64 / 1e9),
@@ -507,7 +512,9 @@ impl Report {
     }
 
     pub(crate) fn to_json(&self) -> String {
-        serde_json::to_string(self).expect("numbers and strings only")
+        let mut all = serde_json::json!(self);
+        all["unreliable"] = self.unreliable_because().into();
+        all.to_string()
     }
 
     /// Returns the run with the median throughput, annotated with the range of all runs. Of two

@@ -51,8 +51,16 @@ pub(crate) fn one_line(report: &Report) -> String {
     if let Some(replay) = &report.replay {
         let _ = write!(line, ", {replay}");
     }
-    if let Some(why) = report.invalid_because() {
-        let _ = write!(line, ", INVALID: {why}");
+    if report.unanswered > 0 {
+        let _ = write!(line, ", {} requests unanswered", report.unanswered);
+    }
+    if let Some(why) = report.unreliable_because() {
+        let label = if report.generator.invalid.is_empty() {
+            "UNRELIABLE"
+        } else {
+            "INVALID"
+        };
+        let _ = write!(line, ", {label}: {why}");
     }
     line
 }
@@ -63,6 +71,9 @@ pub(crate) fn screen(report: &Report) -> String {
     let f = &mut out;
     let _ = writeln!(f, "{}", report.title);
     correctness_lines(f, report);
+    if let Some(why) = report.unreliable_because() {
+        let _ = writeln!(f, "  UNRELIABLE   {why}");
+    }
     header_lines(f, report);
     if report.ops > 0 {
         let offered = report
@@ -384,6 +395,13 @@ fn verdict_lines(f: &mut String, report: &Report) {
             f,
             "  UNSENT       {} operations were due but never sent: the server could not keep up",
             report.unsent
+        );
+    }
+    if report.unanswered > 0 {
+        let _ = writeln!(
+            f,
+            "  UNANSWERED   {} requests were lost with their connection (ConnectionLoss)",
+            report.unanswered
         );
     }
     if let Some(checked) = report.checked_at_end {

@@ -6,7 +6,9 @@ use super::document::Block;
 use super::findings::Findings;
 use super::measurement::{Operations, median, range, range_text, rate_text, usual_limit};
 use super::profiles::ProfileResult;
-use crate::report::Limit;
+use crate::report::{Limit, qualified};
+use falconer_wire::shell;
+use std::collections::BTreeMap;
 
 pub(super) fn blocks(findings: &Findings) -> Vec<Block> {
     let header = ["workload", "ops/s", "range", "in flight", "limited by"];
@@ -46,7 +48,24 @@ fn headline(findings: &Findings) -> String {
         (Operations::Mixed, "mixed operations"),
     ];
     let parts: Vec<String> = kinds.into_iter().filter_map(highest).collect();
-    format!("{} per second", listed(&parts))
+    qualified(
+        format!("{} per second", listed(&parts)),
+        unreliable_because(&findings.workloads),
+    )
+}
+
+/// Names each doubt once, with the workloads to which it applies.
+fn unreliable_because(ceilings: &[Ceiling]) -> Option<String> {
+    let mut names: BTreeMap<_, Vec<String>> = BTreeMap::new();
+    for ceiling in ceilings {
+        if let Some(doubt) = ceiling.doubt() {
+            let name = ceiling.workload.name.clone();
+            names.entry(doubt).or_default().push(name);
+        }
+    }
+    let parts = names.iter();
+    let parts = parts.map(|(doubt, names)| format!("{} for {}", doubt.text(), listed(names)));
+    (!names.is_empty()).then(|| parts.collect::<Vec<_>>().join(", and "))
 }
 
 /// Joins words as "a, b and c".
@@ -71,23 +90,43 @@ fn row(ceiling: &Ceiling) -> Vec<String> {
     ]
 }
 
+/// Returns each significant difference, or else one sentence for each profile.
 fn profile_verdicts(results: &[ProfileResult]) -> Vec<String> {
-    let verdict = |result: &ProfileResult| {
-        let ratio = result.ratio.filter(|_| result.is_better)?;
-        let clients = match result.load.outstanding {
-            1 => "blocking clients".into(),
-            depth => format!("{depth} requests in flight per client"),
-        };
-        Some(format!(
-            "`--profile {}` was better for {} with {clients}: {:.2} to {:.2} times the default's rate.",
-            result.profile, result.workload, ratio.low, ratio.high
-        ))
-    };
-    let better: Vec<String> = results.iter().filter_map(verdict).collect();
-    if better.is_empty() && !results.is_empty() {
-        return vec!["No profile was measurably better than the default.".into()];
+    let mut verdicts = Vec::new();
+    for results in results.chunk_by(|one, other| one.profile == other.profile) {
+        let option = format!("`--profile {}`", shell::quote(&results[0].profile));
+        let differences = results.iter().filter_map(|result| {
+            let text = format!("{option} {}", difference(result)?);
+            Some(qualified(text, result.unreliable.clone()))
+        });
+        let known = verdicts.len();
+        verdicts.extend(differences);
+        if verdicts.len() == known {
+            verdicts.push(qualified(
+                format!("{option} was not measurably better than the default."),
+                results.iter().find_map(|result| {
+                    let why = result.unreliable.as_ref()?;
+                    Some(format!("for {}, {why}", result.workload))
+                }),
+            ));
+        }
     }
-    better
+    verdicts
+}
+
+fn difference(result: &ProfileResult) -> Option<String> {
+    let ratio = result
+        .ratio
+        .filter(|_| result.is_better || result.is_worse)?;
+    let verdict = if result.is_better { "better" } else { "worse" };
+    let clients = match result.load.outstanding {
+        1 => "blocking clients".into(),
+        depth => format!("{depth} requests in flight per client"),
+    };
+    Some(format!(
+        "was {verdict} for {} with {clients}: {:.2} to {:.2} times the default's rate.",
+        result.workload, ratio.low, ratio.high
+    ))
 }
 
 /// Returns each piece of advice once, with the workloads to which it applies.
@@ -160,12 +199,14 @@ mod tests {
                 ceiling("create", Operations::Writes, 100_000.0, Limit::Sequencer),
             ],
             profiles: vec![ProfileResult {
-                profile: "throughput",
+                profile: "throughput".into(),
                 workload: "write".into(),
                 load: LOAD,
                 rounds: Vec::new(),
                 ratio: Some(ratio),
                 is_better: ratio.is_significant(),
+                is_worse: false,
+                unreliable: None,
             }],
             ..Findings::default()
         }
@@ -177,7 +218,8 @@ mod tests {
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(
             lines[0],
-            "# 800,000 reads and 200,000 durable writes per second"
+            "# 800,000 reads and 200,000 durable writes per second. UNRELIABLE: the generator was \
+             the bottleneck for read."
         );
         assert_eq!(
             lines[5],
@@ -195,7 +237,7 @@ mod tests {
         let mut findings = findings(0.9);
         findings.machine.disk.file_system = Some("tmpfs".into());
         let text = markdown(&blocks(&findings));
-        assert!(text.contains("No profile was measurably better"), "{text}");
+        assert!(text.contains("was not measurably better"), "{text}");
         assert!(text.contains("200,000 writes per second"), "{text}");
     }
 }

@@ -2,13 +2,13 @@
 //!
 //! A saturated thread does not end the search, because deeper pipelines make each request cheaper.
 
-use super::measurement::{Load, Measure, Run, Trial, Workload};
+use super::measurement::{Load, Measure, Run, Trial, Workload, median, usual_limit};
 use super::projection::Projection;
 use super::shards::ShardRuns;
 use crate::args::LoadArgs;
 use crate::knob::Settings;
 use crate::plan::PlanError;
-use crate::report::Limit;
+use crate::report::{Doubt, Limit};
 use crate::spec::{Recipe, WorkloadSpec};
 use serde::Serialize;
 
@@ -134,6 +134,12 @@ impl Ceiling {
         } else {
             &self.runs
         }
+    }
+
+    /// Returns why the median of [`Ceiling::runs`] cannot be trusted, if it cannot.
+    pub(super) fn doubt(&self) -> Option<Doubt> {
+        let runs = self.runs();
+        Doubt::of(usual_limit(runs).kind).or(Doubt::of(median(runs).limited_by.kind))
     }
 
     /// Returns the trial of the best load with the default settings.

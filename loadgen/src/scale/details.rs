@@ -132,14 +132,9 @@ fn profiles(results: &[ProfileResult]) -> Vec<Block> {
             )
         });
         let load = format!("{} {}", result.workload, result.load);
-        vec![result.profile.into(), load, ratio, verdict.into()]
+        vec![result.profile.clone(), load, ratio, verdict.into()]
     };
-    let header = [
-        "profile",
-        "most promising load",
-        "rate / default's (interval)",
-        "better",
-    ];
+    let header = ["profile", "load", "rate / default's (interval)", "better"];
     vec![
         Block::Heading("Profiles".into()),
         Block::table(&header, results.iter().map(row)),

@@ -4,6 +4,7 @@ use super::ceiling::Ceiling;
 use super::machine::Machine;
 use super::measurement::{median, range, usual_limit};
 use super::profiles::ProfileResult;
+use crate::report::Doubt;
 use serde::Serialize;
 use serde_json::json;
 
@@ -30,6 +31,7 @@ impl Findings {
                 "ops_per_s_max": high,
                 "p99_us": median(runs).p99_us,
                 "limited_by": usual_limit(runs),
+                "unreliable": ceiling.doubt().map(Doubt::text),
             });
         }
         all.to_string()

@@ -42,6 +42,9 @@ pub(crate) fn scale(options: &ScaleArgs, interrupted: &AtomicBool) -> Result<(),
         ..load
     };
     let bench = LocalBench::new(&options.local, load.threads, interrupted);
+    for profile in &options.profiles {
+        bench.check_profile(profile)?;
+    }
     // The user's servers may limit the connections from one address.
     let cpus_to_fill = if has_own_servers { bench.cpus } else { 0 };
     let ceiling = |(index, (name, spec)): (usize, &(String, _))| {
@@ -55,7 +58,7 @@ pub(crate) fn scale(options: &ScaleArgs, interrupted: &AtomicBool) -> Result<(),
 
     let mut runner = Runner::new(&bench, &options.local, &workloads, &load);
     let counts = shards::counts(&options.shards, bench.cpus);
-    let outcome = search(&mut findings, &mut runner, &counts, options.rounds);
+    let outcome = search(&mut findings, &mut runner, &counts, options);
     findings.machine = runner.finish();
     findings.workloads.retain(Ceiling::is_measured);
     match outcome {
@@ -72,12 +75,13 @@ fn search(
     findings: &mut Findings,
     runner: &mut Runner<'_>,
     counts: &[u32],
-    rounds: u32,
+    options: &ScaleArgs,
 ) -> Result<(), PlanError> {
+    let rounds = options.rounds;
     let workloads = &mut findings.workloads;
     let ramp_runs: usize = workloads.iter().map(Ceiling::ramp_runs_max).sum();
     let round_runs = workloads.len() * rounds as usize;
-    let profile_runs = profiles::runs_max(workloads, rounds);
+    let profile_runs = profiles::runs_max(workloads, &options.profiles, rounds);
     let shard_runs = round_runs * counts.len();
     runner.expect(ramp_runs + round_runs + profile_runs + shard_runs);
 
@@ -90,7 +94,7 @@ fn search(
     })?;
 
     findings.profiles = runner.phase(profile_runs, |measure| {
-        profiles::compare(workloads, rounds, measure)
+        profiles::compare(workloads, &options.profiles, rounds, measure)
     })?;
 
     let cpus = runner.server_cpus();

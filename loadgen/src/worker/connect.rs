@@ -14,12 +14,10 @@ use mio::Token;
 
 /// Maximum concurrent handshakes at startup, because servers have short accept queues.
 const OPENING_MAX: usize = 32;
-/// The error code that client libraries return for requests lost with their connection.
-const CONNECTION_LOSS: i32 = -4;
 
 impl WorkerSettings {
     fn new_session<T>(&self, now_ns: u64) -> Session<T> {
-        let mut session = Session::new(self.timeout_ms, now_ns);
+        let mut session = self.security.new_session(self.timeout_ms, now_ns);
         session.verify_zxids();
         if let Some(Password(credentials)) = &self.auth {
             session.add_credentials("digest", credentials);
@@ -76,7 +74,7 @@ impl<W: Workload> Worker<W> {
         let link = &mut self.links[index];
         for (context, _) in link.session.take_unanswered() {
             self.workload.lost(index, context);
-            *self.meter.tally.codes.entry(CONNECTION_LOSS).or_default() += 1;
+            self.meter.tally.unanswered += 1;
         }
         // A failed attempt to reconnect is not another loss.
         if link.session.is_open() {

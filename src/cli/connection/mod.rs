@@ -16,6 +16,7 @@ use driver::{CallId, ReaderMessage, SessionDriver};
 use falconer_admin::report::EnsembleReport;
 use falconer_client::address::split_chroot;
 use falconer_client::blocking::dial::{CLOSE_TIMEOUT, Dialer};
+use falconer_client::blocking::login::split_auth;
 use falconer_client::blocking::saved_passwords::PasswordsWithheld;
 use falconer_client::{ClientReply, PendingRequest};
 use falconer_runtime::logging::stderr_line;
@@ -236,9 +237,7 @@ impl ClientConnection {
     }
 
     fn send_credentials(&mut self, auth: &str) -> Result<(), CliError> {
-        let (scheme, credentials) = auth
-            .split_once(':')
-            .ok_or_else(|| CliError::Usage("--auth: expected SCHEME:CREDENTIALS".into()))?;
+        let (scheme, credentials) = split_auth(auth)?;
         let request = Request::Auth {
             scheme: scheme.into(),
             credentials: Some(credentials.as_bytes()),

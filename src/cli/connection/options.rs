@@ -3,9 +3,8 @@
 use super::ClientConnection;
 use crate::access::ClientSettings;
 use crate::error::CliError;
-use crate::tls_options::{TlsOptions, password};
+use crate::tls_options::{CredentialOptions, TlsOptions};
 use clap::Args;
-use falconer_config::{Password, SaslLogin};
 
 /// Connection and authentication options.
 #[derive(Args, Clone, Debug)]
@@ -22,23 +21,8 @@ pub struct ConnectOptions {
     /// Request timeout in seconds. The requested session timeout is 1.5 times this value.
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     timeout: u32,
-    /// Credentials to authenticate with, such as digest:user:password. Can be repeated.
-    #[arg(
-        long,
-        value_name = "SCHEME:CREDENTIALS",
-        env = "FALCONER_AUTH",
-        hide_env_values = true,
-        value_parser = password
-    )]
-    auth: Vec<Password>,
-    /// Authenticate with SASL, using a password or a Kerberos ticket from kinit.
-    #[arg(
-        long,
-        value_name = "USER:PASSWORD|kerberos",
-        env = "FALCONER_SASL",
-        hide_env_values = true
-    )]
-    sasl: Option<SaslLogin>,
+    #[command(flatten)]
+    credentials: CredentialOptions,
     #[command(flatten)]
     tls: TlsOptions,
 }
@@ -48,12 +32,7 @@ impl ConnectOptions {
     pub fn access(&self) -> Result<ClientSettings, CliError> {
         let mut access = self.tls.access()?;
         access.server = self.server.clone().unwrap_or(access.server);
-        if let Some(login) = &self.sasl {
-            access.set_sasl(login.clone());
-        }
-        if !self.auth.is_empty() {
-            access.set_auth(self.auth.iter().map(|auth| auth.0.clone()).collect());
-        }
+        self.credentials.apply(&mut access);
         Ok(access)
     }
 

@@ -8,6 +8,7 @@
 use super::access::ClientSettings;
 use super::dial::{CLOSE_TIMEOUT, Dialer, RECONNECT_PAUSE, wait_until_ready};
 use super::error::CliError;
+use super::login::split_auth;
 use crate::address::split_chroot;
 use crate::path;
 use crate::{
@@ -282,15 +283,10 @@ impl FeedConsumer {
             timeout,
             ..
         } = &self.options;
-        let split = |auth| {
-            str::split_once(auth, ':')
-                .ok_or_else(|| CliError::Usage("--auth: expected SCHEME:CREDENTIALS".into()))
-        };
         let credentials = access
             .auth
             .iter()
-            .map(String::as_str)
-            .map(split)
+            .map(|auth| split_auth(auth))
             .collect::<Result<Vec<_>, _>>()?;
         let new_session = || {
             let mut session = SessionMachine::new(timeout.as_millis() as u32 * 3 / 2, 0);

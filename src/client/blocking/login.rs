@@ -1,8 +1,14 @@
-//! Starts SASL exchanges from the user's credentials.
+//! Turns the user's credentials into what a session sends.
 
 use super::error::CliError;
 use crate::address::host;
 use crate::{SaslExchange, SaslLogin, SessionError};
+
+/// Splits a value of `--auth` into its scheme and its credentials.
+pub fn split_auth(auth: &str) -> Result<(&str, &str), CliError> {
+    auth.split_once(':')
+        .ok_or_else(|| CliError::Usage("--auth: expected SCHEME:CREDENTIALS".into()))
+}
 
 /// Starts an exchange with `server` (`HOST` or `HOST:PORT`).
 pub fn start_sasl(login: &SaslLogin, server: &str) -> Result<SaslExchange, SessionError> {

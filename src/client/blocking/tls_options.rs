@@ -1,4 +1,4 @@
-//! The TLS options of the client commands, and the parsers of options that take a password.
+//! The options for TLS and credentials, which the client commands and the load generator share.
 
 pub use crate::address::host;
 
@@ -126,6 +126,40 @@ impl TlsOptions {
             tls.trust_password_file = None;
         }
         access
+    }
+}
+
+/// The options that authenticate a session.
+#[derive(Args, Clone, Debug)]
+pub struct CredentialOptions {
+    /// Credentials to authenticate with, such as digest:user:password. Can be repeated.
+    #[arg(
+        long,
+        value_name = "SCHEME:CREDENTIALS",
+        env = "FALCONER_AUTH",
+        hide_env_values = true,
+        value_parser = password
+    )]
+    pub auth: Vec<Password>,
+    /// Authenticate with SASL, using a password or a Kerberos ticket from kinit.
+    #[arg(
+        long,
+        value_name = "USER:PASSWORD|kerberos",
+        env = "FALCONER_SASL",
+        hide_env_values = true
+    )]
+    pub sasl: Option<SaslLogin>,
+}
+
+impl CredentialOptions {
+    /// Replaces the credentials of a configuration file with those that are given.
+    pub fn apply(&self, access: &mut ClientSettings) {
+        if let Some(login) = &self.sasl {
+            access.set_sasl(login.clone());
+        }
+        if !self.auth.is_empty() {
+            access.set_auth(self.auth.iter().map(|auth| auth.0.clone()).collect());
+        }
     }
 }
 

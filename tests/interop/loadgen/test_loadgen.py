@@ -39,7 +39,7 @@ def test_scale_opens_with_the_answer_and_projects_nothing_from_one_round(tmp_pat
     local = ["--falconer", servers.BINARY, "--dir", tmp_path / "data", "--html", tmp_path / "scale.html"]
     text = loadgen("scale", "write", "--shards", "1,2", "--rounds", 1, *local, *SHORT)
     answer = text.split("\n## ")[0]
-    assert re.match(r"# [\d,]+ (durable )?writes per second\n", answer) and len(answer.splitlines()) < 16
+    assert re.match(r"# [\d,]+ (durable )?writes per second(\. UNRELIABLE: .*)?\n", answer) and len(answer.splitlines()) < 16
     assert re.search(r"Falconer \d\S+ with (io_uring|epoll)\. Disk: \S+ on .* per fsync", answer) and "Next, for write" in answer
     rows = shard_rows(text)
     assert [row[0] for row in rows] == ["1", "2"]

@@ -23,6 +23,15 @@ def test_a_root_that_is_the_users_is_kept(server, base):
         assert (data, stat.czxid, stat.numChildren) == (b"precious", created, 0)
 
 
+def test_force_keeps_a_root_without_data(server, base):
+    with connected(server.hosts) as kazoo:
+        created = kazoo.exists(base).czxid
+        kazoo.create(f"{base}/child")
+        loadgen("write", *SHORT, "--server", server.hosts, "--root", base, "--force")
+        stat = kazoo.exists(base)
+        assert (stat.czxid, stat.numChildren) == (created, 0)
+
+
 def test_no_report_has_the_password_of_a_command(server, tmp_path):
     files = [word for kind in ("save", "html", "md") for word in (f"--{kind}", tmp_path / kind)]
     command = f"FALCONER_AUTH=digest:ann:hunter2 touch {tmp_path}/ran"
