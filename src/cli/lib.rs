@@ -1,7 +1,7 @@
-//! The command line: argument definitions and dispatch. `main` runs `serve` itself. The client
-//! commands work with any server that speaks the ZooKeeper protocol, so no other client needs to be
-//! installed. Results go to standard output and diagnostics to standard error. Session logic that
-//! library users need belongs in `client`, not here.
+//! The command line: argument definitions and dispatch. The client commands work with any server
+//! that speaks the ZooKeeper protocol, so no other client needs to be installed. Results go to
+//! standard output and diagnostics to standard error. Session logic that library users need belongs
+//! in `client`, not here.
 
 // Output goes through `CommandOutput` and `stderr_line!`, which escape control characters.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
@@ -37,7 +37,6 @@ pub use client::Client;
 pub use connection::{ConsumerError, FeedConsumer, FeedOptions};
 pub use digest::{Digest, run as digest};
 pub use doctor::{Doctor, run as doctor};
-pub use ensemble::ensemble_with;
 pub use ensemble::{Ensemble, run as ensemble};
 pub use export::{Export, run as export};
 pub use falconer_client::blocking::error::Exit;
@@ -47,8 +46,6 @@ pub use login::SaslClientExchange;
 pub use mirror::{Mirror, run as mirror};
 pub use output::print;
 pub use recipes::{Elect, Lock, MemberArgs, QueueArgs, WatchArgs, run as hold};
-pub use recover::recover_with;
-pub use recover::survivor::RebuildOptions;
 pub use recover::{Recover, run as recover};
 pub use serve::{Serve, ServeFlags};
 pub use shell::{Shell, run as shell};
@@ -59,10 +56,7 @@ pub use tls::check::{TlsCommand, run as tls};
 pub use tls_options::TlsOptions;
 pub use top::{TopArguments, run as top};
 
-pub use {
-    duration::parse_duration, falconer_host::table::markdown_table,
-    falconer_host::version::set_commit, login::start_sasl,
-};
+pub use {duration::parse_duration, falconer_host::table::markdown_table, login::start_sasl};
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{FromArgMatches, Parser, Subcommand};
@@ -73,6 +67,7 @@ use falconer_client::path;
 use falconer_host::duration;
 use falconer_runtime::logging::stderr_line;
 use help::overview::definition;
+use std::process::ExitCode;
 
 /// A ZooKeeper-compatible coordination server and its client.
 #[derive(Parser, Debug)]
@@ -86,16 +81,12 @@ pub struct Arguments {
     command: Option<Command>,
     #[command(flatten)]
     settings: ServeFlags,
-    #[arg(skip)]
-    rebuild_options: RebuildOptions,
-    #[arg(skip)]
-    ensemble_profile: Option<String>,
 }
 
 impl Arguments {
     /// Parses the command line. Exits the process on a usage error or after printing help. Does not
     /// return in the supervisor process that `lock` and similar commands start.
-    pub fn read() -> Arguments {
+    fn read() -> Arguments {
         recipes::supervise_if_requested();
         let words: Vec<_> = with_two_dashes(std::env::args_os()).collect();
         let matches = definition()
@@ -113,25 +104,11 @@ impl Arguments {
                     .flatten();
                 without_secrets(plain.unwrap_or(error)).exit()
             });
-        Arguments {
-            rebuild_options: RebuildOptions::of(&matches),
-            ensemble_profile: ensemble::profile_of(&matches),
-            ..Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
-        }
-    }
-
-    /// Returns the flags of `recover` that [`Recover`] lacks.
-    pub fn rebuild_options(&self) -> RebuildOptions {
-        self.rebuild_options
-    }
-
-    /// Returns the flag of `ensemble` that [`Ensemble`] lacks.
-    pub fn ensemble_profile(&self) -> Option<String> {
-        self.ensemble_profile.clone()
+        Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
     }
 
     /// Returns the command to run. The default is `serve`.
-    pub fn into_command(self) -> Command {
+    fn into_command(self) -> Command {
         self.command.unwrap_or(Command::Serve(Serve {
             config: None,
             settings: self.settings,
@@ -199,8 +176,38 @@ pub enum Command {
     Digest(Digest),
 }
 
+/// Parses the command line of this process and runs its command. `commit` identifies the build.
+pub fn main(commit: &'static str) -> ExitCode {
+    falconer_host::version::set_commit(commit);
+    match Arguments::read().into_command() {
+        Command::Backup(command) => backup(&command).into(),
+        Command::Certs(arguments) => certs(&arguments).into(),
+        Command::Client(command) => run_client(&command).into(),
+        Command::Completions(arguments) => completions(&arguments).into(),
+        Command::Digest(arguments) => digest(&arguments).into(),
+        Command::Doctor(arguments) => doctor(&arguments).into(),
+        Command::Elect(arguments) => hold(&arguments),
+        Command::Ensemble(arguments) => ensemble(&arguments).into(),
+        Command::Export(arguments) => export(&arguments).into(),
+        Command::Import(arguments) => import(&arguments).into(),
+        Command::Lock(arguments) => hold(&arguments),
+        Command::Man(arguments) => man(&arguments).into(),
+        Command::Member(arguments) => hold(&arguments),
+        Command::Mirror(arguments) => mirror(&arguments).into(),
+        Command::Queue(arguments) => hold(&arguments),
+        Command::Recover(arguments) => recover(&arguments).into(),
+        Command::Serve(arguments) => serve::run(&arguments),
+        Command::Shell(arguments) => shell(&arguments).into(),
+        Command::Status(arguments) => status(&arguments).into(),
+        Command::Takeover(arguments) => takeover(&arguments).into(),
+        Command::Tls(arguments) => tls(&arguments).into(),
+        Command::Top(arguments) => top(&arguments).into(),
+        Command::Watch(arguments) => hold(&arguments),
+    }
+}
+
 /// Runs a client command and returns its exit code.
-pub fn run(client: &Client) -> Exit {
+fn run_client(client: &Client) -> Exit {
     match client.run() {
         Ok(()) => Exit::Clean,
         Err(error) if error.is_closed_pipe() => Exit::Clean,

@@ -1,14 +1,18 @@
-//! Arguments of `falconer serve` and their mapping to settings.
+//! `falconer serve`: maps its arguments to settings, and runs a server with them.
 
 use crate::terminal::table::aligned;
+use crate::terminal::welcome;
+use crate::{Exit, print};
 use clap::Args;
 use falconer_config::{
     ConfigError, ConfigSources, LoadOptions, LoadedSettings, Password, SettingFlag, Settings,
 };
 use falconer_core::log::superblock::{self, Superblock};
-use falconer_runtime::ThreadPlacement;
+use falconer_runtime::logging::{self, stderr_line};
 use falconer_runtime::os::files::ReadOnlyDisk;
+use falconer_runtime::{Endpoints, ServeOptions, StartError, ThreadPlacement};
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 
 /// Arguments of `falconer serve`.
 #[derive(Args, Debug, Default, PartialEq, Eq)]
@@ -29,6 +33,9 @@ pub struct ServeFlags {
     /// Client port; 0 picks a free port.
     #[arg(long, value_name = "N")]
     pub client_port: Option<u16>,
+    /// Port of the console and the admin API; 0 picks a free port.
+    #[arg(long, value_name = "N")]
+    pub admin_port: Option<u16>,
     /// Directory for snapshots and the transaction log.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<String>,
@@ -65,7 +72,84 @@ pub struct ServeFlags {
     pub strict: bool,
 }
 
+/// Runs a server until it is stopped, or with `--check` prints its settings.
+pub(crate) fn run(arguments: &Serve) -> ExitCode {
+    let LoadedSettings { config, warnings } = match arguments.load_settings() {
+        Ok(loaded) => loaded,
+        Err(error) => {
+            stderr_line!("{error}");
+            return Exit::Usage.into();
+        }
+    };
+    if arguments.settings.check {
+        for warning in &warnings {
+            stderr_line!("{warning}");
+        }
+        return print(Serve::describe(&config), Exit::Clean).into();
+    }
+    if let Err(error) = logging::start(&config) {
+        stderr_line!("{error}");
+        return Exit::Usage.into();
+    }
+    for warning in &warnings {
+        tracing::warn!("{warning}");
+    }
+
+    let profile = arguments.settings.profile.as_deref().unwrap_or("default");
+    let options = ServeOptions {
+        is_new: arguments.settings.new,
+        prepared: None,
+        reload: &|| arguments.reload(&config),
+        on_serving: &|endpoints| {
+            tracing::info!(%profile, "started");
+            if welcome::is_wanted(&config) {
+                welcome_in_background(config.clone(), endpoints);
+            }
+        },
+    };
+    falconer_runtime::prepare_process();
+    let Err(error) = falconer_runtime::serve(config.clone(), options) else {
+        return Exit::Clean.into();
+    };
+    match error {
+        StartError::ZooKeeper { .. } => {
+            let import = arguments.suggest_import(&config);
+            logging::announce_fatal(format_args!("{error}: {import}"));
+        }
+        _ => logging::announce_fatal(&error),
+    }
+    error.exit_code().into()
+}
+
+/// The admin port may take seconds to open, during which the main thread must handle signals.
+fn welcome_in_background(config: Settings, endpoints: Endpoints) {
+    let print = move || {
+        let console_url = endpoints.wait_for_console_url();
+        welcome::print(&config, &[endpoints.client], console_url);
+    };
+    // The log has the addresses too.
+    let _ = std::thread::Builder::new()
+        .name("welcome".into())
+        .spawn(print);
+}
+
 impl Serve {
+    /// Loads the configuration again, and logs what the server with `running` cannot apply.
+    fn reload(&self, running: &Settings) -> Option<Settings> {
+        let loaded = self.load_settings().inspect_err(|error| {
+            tracing::error!(%error, "configuration reload failed; keeping the current settings");
+        });
+        let config = loaded.ok()?.config;
+        let changed = running.changed_settings(&config);
+        if !changed.is_empty() {
+            tracing::warn!(
+                settings = changed.join(","),
+                "changed settings are not in effect until the server restarts"
+            );
+        }
+        Some(config)
+    }
+
     /// Loads and validates the configuration that the server starts with. A server whose list has
     /// been shortened to itself, or omits it, starts as a member while its data still names peers.
     pub fn load_settings(&self) -> Result<LoadedSettings, ConfigError> {
@@ -108,7 +192,7 @@ impl Serve {
 
     /// Returns the output of `--check`: the settings as TOML, then the placement of the threads on
     /// this machine as comments.
-    pub fn describe(config: &Settings) -> String {
+    fn describe(config: &Settings) -> String {
         let machine = config.machine();
         let placement = ThreadPlacement::plan(&machine, config);
         let lines = [
@@ -129,6 +213,11 @@ impl Serve {
                 "--client-port",
                 "client.port",
                 self.settings.client_port.map(|n| n.to_string()),
+            ),
+            (
+                "--admin-port",
+                "admin.port",
+                self.settings.admin_port.map(|n| n.to_string()),
             ),
             ("--data-dir", "data.dir", self.settings.data_dir.clone()),
             (
@@ -163,7 +252,7 @@ impl Serve {
     /// Returns the `import` command to suggest when the data directory holds ZooKeeper data. With
     /// several voters it asks for all their directories, since one server may lack acknowledged
     /// writes.
-    pub fn suggest_import(&self, config: &Settings) -> String {
+    fn suggest_import(&self, config: &Settings) -> String {
         let mut command = "falconer import".to_string();
         let words = [
             (

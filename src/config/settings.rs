@@ -272,6 +272,9 @@ declare_settings! {
         /// start without them.
         #[zoo = "datadir.autocreate"]
         create_dirs: bool = true, SWITCH;
+        /// Allocate the disk space of each log segment in advance, and a reserve for sessions and
+        /// deletes. Turn it off only for tests: writes are slower, and a full disk stops them all.
+        preallocate: bool = true, SWITCH;
         /// Number of transactions between snapshots. If the last snapshot is larger than 8 MiB, the
         /// next one waits until the log written since is as large as that snapshot.
         #[zoo = "snapCount"]

@@ -38,6 +38,11 @@ impl ClientListeners {
         Ok(())
     }
 
+    /// The configuration has at least one client port.
+    pub(crate) fn first_address(&self) -> std::net::SocketAddr {
+        self.0[0].0.address()
+    }
+
     /// Stops listening, so that new clients are refused immediately and try another server.
     pub(crate) fn shut(&self) {
         for (listener, _) in &self.0 {

@@ -279,8 +279,11 @@ impl ResourcePlan {
             },
             http_connections: http_connections as usize,
             has_executors,
-            disk_reserve_bytes: (system.disk_bytes / DISK_RESERVE_DIVISOR)
-                .min(SEGMENT_BYTES as u64),
+            disk_reserve_bytes: if config.data.preallocate {
+                (system.disk_bytes / DISK_RESERVE_DIVISOR).min(SEGMENT_BYTES as u64)
+            } else {
+                0
+            },
         })
     }
 

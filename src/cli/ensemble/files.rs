@@ -4,9 +4,11 @@
 //! Configuration files are written once and never overwritten. Existing files must match the
 //! requested numbers of servers and observers.
 
+use super::Ensemble;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use falconer_config::ConfigSources;
+use falconer_config::{ConfigSources, Settings};
+use falconer_runtime::os::ReservedPort;
 use falconer_runtime::os::files::INITIALIZE;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -24,6 +26,7 @@ pub(crate) struct LocalServer {
     pub observer: bool,
     pub client_port: u16,
     pub peer_port: u16,
+    pub admin_port: u16,
     pub directory: PathBuf,
     profile: Option<String>,
 }
@@ -53,58 +56,87 @@ impl LocalServer {
         format!("falconer {}", words.join(" "))
     }
 
+    /// Loads the settings that this server starts with.
+    pub(crate) fn settings(&self) -> Result<Settings, String> {
+        let sources = ConfigSources {
+            file: Some(self.file()),
+            profile: self.profile.clone(),
+            ..ConfigSources::default()
+        };
+        let loaded = falconer_config::load(&sources).map_err(|error| error.to_string())?;
+        let mut config = loaded.config;
+        config.data.dir = self.directory.join("data");
+        Ok(config)
+    }
+
     fn file(&self) -> PathBuf {
         self.directory.join("falconer.toml")
     }
 }
 
-/// The requested layout of the ensemble.
-#[derive(Debug)]
+/// The ports of the servers.
+enum Ports {
+    /// They follow the client port of the first server.
+    From(u16),
+    /// The client, peer and admin port of each server. No other program gets them meanwhile.
+    Free(Vec<[ReservedPort; 3]>),
+}
+
+impl Ports {
+    /// A `base_port` of 0 selects free ports.
+    fn new(base_port: u16, servers: u16) -> Result<Ports, String> {
+        if base_port == 0 {
+            let any = || ReservedPort::any().map_err(|error| error.to_string());
+            let all = (0..servers).map(|_| Ok([any()?, any()?, any()?]));
+            return all.collect::<Result<_, String>>().map(Ports::Free);
+        }
+        if base_port.checked_add(ADMIN_PORTS + servers).is_none() {
+            return Err(format!(
+                "--base-port {base_port} is too high for {servers} servers"
+            ));
+        }
+        Ok(Ports::From(base_port))
+    }
+
+    /// Returns the client, peer and admin port of a server.
+    fn of(&self, id: u16) -> [u16; 3] {
+        match self {
+            Ports::From(base) => [0, PEER_PORTS, ADMIN_PORTS].map(|offset| base + offset + id - 1),
+            Ports::Free(all) => all[usize::from(id - 1)]
+                .each_ref()
+                .map(ReservedPort::number),
+        }
+    }
+}
+
+/// The requested layout of the ensemble. Keep it while the servers run: it holds their ports.
 pub(crate) struct LocalEnsemblePlan {
     servers: u16,
     observers: u16,
-    base_port: u16,
+    ports: Ports,
     shards: u16,
     /// Certificate directory; `None` disables TLS.
     certs: Option<PathBuf>,
     /// Applies to this run only, so it is not written to the files.
     profile: Option<String>,
+    is_temporary: bool,
 }
 
 impl LocalEnsemblePlan {
-    pub(crate) fn new(
-        servers: u16,
-        observers: u16,
-        base_port: u16,
-        shards: u16,
-        certs: Option<&Path>,
-    ) -> Result<LocalEnsemblePlan, String> {
-        let certs = certs.map(|dir| {
+    pub(crate) fn new(arguments: &Ensemble) -> Result<LocalEnsemblePlan, String> {
+        let certs = arguments.certs.as_ref().map(|dir| {
             dir.canonicalize()
                 .map_err(|error| format!("--certs {}: {error}", dir.display()))
         });
-        if servers + observers >= PEER_PORTS
-            || base_port
-                .checked_add(ADMIN_PORTS + servers + observers)
-                .is_none()
-        {
-            return Err(format!(
-                "--base-port {base_port} is too high for {} servers",
-                servers + observers
-            ));
-        }
         Ok(LocalEnsemblePlan {
-            servers,
-            observers,
-            base_port,
-            shards,
+            servers: arguments.servers,
+            observers: arguments.observers,
+            ports: Ports::new(arguments.base_port, arguments.servers + arguments.observers)?,
+            shards: arguments.shards,
             certs: certs.transpose()?,
-            profile: None,
+            profile: arguments.profile.clone(),
+            is_temporary: arguments.temporary,
         })
-    }
-
-    pub(crate) fn with_profile(self, profile: Option<String>) -> LocalEnsemblePlan {
-        LocalEnsemblePlan { profile, ..self }
     }
 
     /// Returns the servers under `root`, writing their files first if they do not exist.
@@ -140,14 +172,7 @@ impl LocalEnsemblePlan {
         let count = self.servers + self.observers;
         let mut members = Vec::new();
         for (id, mut member) in (1..).zip(self.members(root)) {
-            let sources = ConfigSources {
-                file: Some(member.file()),
-                profile: self.profile.clone(),
-                ..ConfigSources::default()
-            };
-            let config = falconer_config::load(&sources)
-                .map_err(|error| error.to_string())?
-                .config;
+            let config = member.settings()?;
             let (listed, observers) = match &config.ensemble {
                 Some(ensemble) => (
                     ensemble.servers.len(),
@@ -177,6 +202,7 @@ impl LocalEnsemblePlan {
                 ));
             }
             member.client_port = config.client.port;
+            member.admin_port = config.admin.port;
             if let Some(ensemble) = &config.ensemble {
                 member.peer_port = ensemble.own().peer_port;
                 member.observer = ensemble.own().observer;
@@ -187,19 +213,23 @@ impl LocalEnsemblePlan {
     }
 
     fn members(&self, root: &Path) -> Vec<LocalServer> {
-        let member = |id: u16| LocalServer {
-            id,
-            observer: id > self.servers,
-            client_port: self.base_port + id - 1,
-            peer_port: self.base_port + PEER_PORTS + id - 1,
-            directory: root.join(id.to_string()),
-            profile: self.profile.clone(),
+        let member = |id: u16| {
+            let [client_port, peer_port, admin_port] = self.ports.of(id);
+            LocalServer {
+                id,
+                observer: id > self.servers,
+                client_port,
+                peer_port,
+                admin_port,
+                directory: root.join(id.to_string()),
+                profile: self.profile.clone(),
+            }
         };
         (1..=self.servers + self.observers).map(member).collect()
     }
 
     fn config(&self, own: &LocalServer, all: &[LocalServer], secret: Option<&Path>) -> String {
-        let admin_port = self.base_port + ADMIN_PORTS + own.id - 1;
+        let admin_port = own.admin_port;
         let mut text = format!(
             "# Generated by `falconer ensemble`. You can edit this file; it is never \
              overwritten.\n\n\
@@ -216,6 +246,9 @@ impl LocalEnsemblePlan {
              port = {admin_port}\n",
             own.id, own.client_port, self.shards
         );
+        if self.is_temporary {
+            text += "\n[data]\npreallocate = false\n";
+        }
         if let Some(secret) = secret {
             let secret = toml::Value::from(secret.display().to_string());
             text += &format!("\n[replication]\npeer_secret_file = {secret}\n");
@@ -290,9 +323,10 @@ mod tests {
             profile: None,
             servers,
             observers,
-            base_port,
+            ports: Ports::new(base_port, servers + observers).unwrap(),
             shards: 1,
             certs: None,
+            is_temporary: false,
         }
     }
 
@@ -356,6 +390,20 @@ mod tests {
             3009,
             "the user's edit is kept"
         );
+    }
+
+    #[test]
+    fn free_ports_are_distinct_and_can_be_listened_on() {
+        let dir = tempfile::tempdir().unwrap();
+        let plan = plan(3, 0, 0);
+        let members = plan.write(dir.path()).unwrap();
+        let ports = members
+            .iter()
+            .flat_map(|m| [m.client_port, m.peer_port, m.admin_port]);
+        let listeners: Vec<_> = ports
+            .map(|port| falconer_runtime::os::bind_tcp(([127, 0, 0, 1], port).into()).unwrap())
+            .collect();
+        assert_eq!(listeners.len(), 9);
     }
 
     #[test]

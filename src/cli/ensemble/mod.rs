@@ -2,32 +2,44 @@
 //! process with its own directory and configuration. Its log lines are forwarded, prefixed with its
 //! id.
 //!
-//! A server that exits is reported but not restarted.
+//! A server that exits is reported but not restarted. A temporary ensemble also ends with the
+//! process that has started it, so that a test run that is killed leaves nothing behind.
 
 mod files;
+mod temporary;
 
-use crate::Exit;
 use crate::ensemble::files::{LocalEnsemblePlan, LocalServer};
-use clap::{Arg, ArgMatches, Args};
+use crate::ensemble::temporary::TemporaryDirectory;
+use crate::storage::private_files::is_ignored;
+use crate::terminal::welcome;
+use crate::{Exit, print};
+use clap::Args;
+use falconer_config::Settings;
 use falconer_runtime::logging::stderr_line;
 use falconer_runtime::{die_with_parent, send_signal};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGKILL, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::os::unix::process::{CommandExt, parent_id};
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::thread;
 use std::time::{Duration, Instant};
 
 /// Time that servers get to stop before they are killed. A healthy server stops within a second.
 const STOP_WAIT: Duration = Duration::from_secs(10);
 /// Marks the line that a server prints when it is ready, in every log format.
 const READY_MARKER: &str = "serving clients on ";
+const PARENT_POLL: Duration = Duration::from_millis(100);
+/// A server opens its admin port in the background, and gives up after two seconds.
+const ADMIN_PORT_WAIT: Duration = Duration::from_secs(3);
+const ADMIN_PORT_POLL: Duration = Duration::from_millis(10);
+const LOG_VARIABLE: &str = "FALCONER_LOG";
 
 /// Arguments of `falconer ensemble`.
 #[derive(Args, Debug)]
-#[command(arg = profile_flag())]
 pub struct Ensemble {
     /// Number of voting servers.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=15))]
@@ -36,11 +48,22 @@ pub struct Ensemble {
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=15))]
     pub observers: u16,
     /// Directory for all data and configuration. An existing ensemble in it is restarted.
-    #[arg(long, value_name = "DIR")]
-    pub data_dir: PathBuf,
+    #[arg(long, value_name = "DIR", required_unless_present = "temporary")]
+    pub data_dir: Option<PathBuf>,
+    /// For tests: use free ports and a small directory that is deleted at the end. Print the
+    /// connection string and then the admin URLs on standard output, and stop when the parent
+    /// process exits.
+    #[arg(long, conflicts_with = "data_dir")]
+    pub temporary: bool,
     /// Client port of the first server. The other servers use the following ports; peer ports start
-    /// 100 higher.
-    #[arg(long, value_name = "P", default_value_t = 2181, value_parser = clap::value_parser!(u16).range(1..=65_400))]
+    /// 100 higher. 0 picks free ports.
+    #[arg(
+        long,
+        value_name = "P",
+        default_value_t = 2181,
+        default_value_if("temporary", "true", "0"),
+        value_parser = clap::value_parser!(u16).range(..=65_400)
+    )]
     pub base_port: u16,
     /// Enable TLS on all ports, using server.pem and ca.pem from this directory (see
     /// `falconer certs`).
@@ -49,76 +72,52 @@ pub struct Ensemble {
     /// Number of client-serving threads per server.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub shards: u16,
-}
-
-const PROFILE: &str = "profile";
-
-/// Programs construct [`Ensemble`], so it cannot have a field for this flag.
-fn profile_flag() -> Arg {
-    Arg::new(PROFILE).long(PROFILE).value_name("NAME").help(
-        "Settings profile of all servers: default, throughput, latency, small, paranoid, or a TOML file",
-    )
-}
-
-/// `program` holds the whole command line.
-pub(crate) fn profile_of(program: &ArgMatches) -> Option<String> {
-    program
-        .subcommand_matches("ensemble")?
-        .get_one(PROFILE)
-        .cloned()
+    /// Settings profile of all servers: default, throughput, latency, small, paranoid, or a TOML
+    /// file.
+    #[arg(long, value_name = "NAME")]
+    pub profile: Option<String>,
 }
 
 /// Runs the ensemble until it is stopped or the last server exits.
 pub fn run(arguments: &Ensemble) -> Exit {
-    ensemble_with(arguments, None)
+    // From here on a signal ends the command in an orderly way.
+    let ran = Events::start(arguments.temporary).and_then(|events| match &arguments.data_dir {
+        Some(root) => run_in(root, arguments, events),
+        None => run_in(TemporaryDirectory::create()?.path(), arguments, events),
+    });
+    ran.unwrap_or_else(|error| {
+        stderr_line!("cannot start the servers: {error}");
+        Exit::Failed
+    })
 }
 
-/// Like [`run`], with the flag that [`Ensemble`] lacks.
-pub fn ensemble_with(arguments: &Ensemble, profile: Option<String>) -> Exit {
-    let Ensemble {
-        servers,
-        observers,
-        base_port,
-        shards,
-        ..
-    } = *arguments;
-    let plan = LocalEnsemblePlan::new(
-        servers,
-        observers,
-        base_port,
-        shards,
-        arguments.certs.as_deref(),
-    );
-    let members = match plan.and_then(|plan| plan.with_profile(profile).write(&arguments.data_dir))
-    {
-        Ok(members) => members,
+fn run_in(root: &Path, arguments: &Ensemble, events: Events) -> io::Result<Exit> {
+    let prepared = LocalEnsemblePlan::new(arguments).and_then(|plan| {
+        let members = plan.write(root)?;
+        Ok((members[0].settings()?, members, plan))
+    });
+    let (config, members, _plan) = match prepared {
+        Ok(prepared) => prepared,
         Err(what) => {
             stderr_line!("{what}");
-            return Exit::Usage;
+            return Ok(Exit::Usage);
         }
     };
-    for LocalServer {
-        id,
-        client_port,
-        peer_port,
-        directory,
-        observer,
-        ..
-    } in &members
-    {
-        let role = if *observer { " (an observer)" } else { "" };
+    for member in &members {
+        let role = if member.observer {
+            " (an observer)"
+        } else {
+            ""
+        };
         stderr_line!(
-            "server {id}{role}: clients on 127.0.0.1:{client_port}, peers on 127.0.0.1:{peer_port}, in {}",
-            directory.display()
+            "server {}{role}: clients on 127.0.0.1:{}, peers on 127.0.0.1:{}, in {}",
+            member.id,
+            member.client_port,
+            member.peer_port,
+            member.directory.display()
         );
     }
-    match LocalEnsemble::start(members) {
-        Ok(running) => running.wait_for_all(),
-        Err(error) => {
-            stderr_line!("cannot start the servers: {error}");
-            Exit::Failed
-        }
-    }
+    Ok(LocalEnsemble::start(members, config, arguments.temporary, events)?.wait_for_all())
 }
 
 enum LocalEnsembleEvent {
@@ -129,8 +128,53 @@ enum LocalEnsembleEvent {
     Stop,
 }
 
+struct Events {
+    sender: Sender<LocalEnsembleEvent>,
+    receiver: Receiver<LocalEnsembleEvent>,
+}
+
+impl Events {
+    /// Turns signals into events, and with `ends_with_parent` the exit of the parent process.
+    fn start(ends_with_parent: bool) -> io::Result<Events> {
+        let (sender, receiver) = mpsc::channel();
+        let mut signals = Signals::new([SIGTERM, SIGINT])?;
+        // Under `nohup` the ensemble must outlive its terminal.
+        if !is_ignored(SIGHUP) {
+            signals.add_signal(SIGHUP)?;
+        }
+        let on_signal = sender.clone();
+        thread::Builder::new()
+            .name("signals".into())
+            .spawn(move || {
+                for _ in signals.forever() {
+                    // Without a receiver, the command is ending anyway.
+                    let _ = on_signal.send(LocalEnsembleEvent::Stop);
+                }
+            })?;
+
+        if ends_with_parent {
+            let parent = parent_id();
+            let on_orphaned = sender.clone();
+            // The kernel's signal for this comes when the parent's thread exits, which in a test
+            // runner may be long before the tests end.
+            thread::Builder::new()
+                .name("parent".into())
+                .spawn(move || {
+                    while parent_id() == parent {
+                        thread::sleep(PARENT_POLL);
+                    }
+                    let _ = on_orphaned.send(LocalEnsembleEvent::Stop);
+                })?;
+        }
+        Ok(Events { sender, receiver })
+    }
+}
+
 struct LocalEnsemble {
     members: Vec<LocalServer>,
+    /// The settings of the first server.
+    config: Settings,
+    is_temporary: bool,
     /// `None` for a server that has exited.
     children: Vec<Option<Child>>,
     serving: Vec<bool>,
@@ -142,30 +186,30 @@ struct LocalEnsemble {
 }
 
 impl LocalEnsemble {
-    fn start(members: Vec<LocalServer>) -> io::Result<LocalEnsemble> {
-        let (sender, events) = mpsc::channel();
-        let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
-        let on_signal = sender.clone();
-        std::thread::Builder::new()
-            .name("signals".into())
-            .spawn(move || {
-                for _ in signals.forever() {
-                    // The receiver lives until the process exits.
-                    let _ = on_signal.send(LocalEnsembleEvent::Stop);
-                }
-            })?;
+    fn start(
+        members: Vec<LocalServer>,
+        config: Settings,
+        is_temporary: bool,
+        Events { sender, receiver }: Events,
+    ) -> io::Result<LocalEnsemble> {
+        // Routine events would bury what a person or a test has to read.
+        let is_quiet = (is_temporary || welcome::is_wanted(&config))
+            && config.log.level == "info"
+            && std::env::var_os(LOG_VARIABLE).is_none();
         let count = members.len();
         let mut running = LocalEnsemble {
             members,
+            config,
+            is_temporary,
             children: Vec::new(),
             serving: vec![false; count],
-            events,
+            events: receiver,
             stopping: None,
             announced: false,
             died: false,
         };
         for index in 0..count {
-            match spawn(&running.members[index], index, sender.clone()) {
+            match spawn(&running.members[index], index, is_quiet, sender.clone()) {
                 Ok(child) => running.children.push(Some(child)),
                 Err(error) => {
                     running.stop();
@@ -206,13 +250,41 @@ impl LocalEnsemble {
             .all(|(child, serves)| child.is_none() || *serves);
         if all && !self.announced && self.stopping.is_none() {
             self.announced = true;
-            let addresses: Vec<String> = self
-                .members
-                .iter()
-                .map(|member| format!("127.0.0.1:{}", member.client_port))
-                .collect();
-            stderr_line!("serving clients on {}", addresses.join(","));
+            self.announce();
         }
+    }
+
+    fn announce(&self) {
+        let client_address = |member: &LocalServer| (Ipv4Addr::LOCALHOST, member.client_port);
+        let addresses = self.members.iter().map(client_address);
+        let addresses: Vec<SocketAddr> = addresses.map(Into::into).collect();
+        let listed: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+        let listed = listed.join(",");
+        stderr_line!("serving clients on {listed}");
+        if self.is_temporary {
+            let urls = self.members.iter().filter_map(|one| self.admin_url(one));
+            let urls = urls.collect::<Vec<_>>().join(",");
+            print(format!("{listed}\n{urls}\n"), Exit::Clean);
+        }
+        if welcome::is_wanted(&self.config) {
+            let console_url = self.admin_url(&self.members[0]);
+            welcome::print(&self.config, &addresses, console_url.as_deref());
+        }
+    }
+
+    /// Returns the URL of a server's admin port once that is open, or `None` if it does not open.
+    fn admin_url(&self, member: &LocalServer) -> Option<String> {
+        let admin = Some(&self.config.admin).filter(|admin| admin.enabled)?;
+        let address = SocketAddr::new(admin.address, member.admin_port);
+        let began = Instant::now();
+        while TcpStream::connect(address).is_err() {
+            if began.elapsed() > ADMIN_PORT_WAIT {
+                return None;
+            }
+            thread::sleep(ADMIN_PORT_POLL);
+        }
+        let scheme = if admin.https_only { "https" } else { "http" };
+        Some(format!("{scheme}://{address}"))
     }
 
     fn on_exit(&mut self, index: usize) {
@@ -221,11 +293,18 @@ impl LocalEnsemble {
         };
         let member = &self.members[index];
         let how = match child.wait() {
+            Ok(_) if self.is_temporary && self.stopping.is_some() => return,
             Ok(status) if status.success() && self.stopping.is_some() => return,
             Ok(status) => describe(status),
             Err(error) => error.to_string(),
         };
         self.died |= self.stopping.is_none();
+        // A test would wait forever for the address of an ensemble without a quorum.
+        if self.is_temporary && !self.announced {
+            stderr_line!("server {} exited ({how})", member.id);
+            return self.stop();
+        }
+
         let left = self.children.iter().flatten().count();
         let rest = match (left, self.stopping.is_some()) {
             (0, _) | (_, true) => String::new(),
@@ -240,11 +319,13 @@ impl LocalEnsemble {
         stderr_line!("server {} exited ({how}){rest}{again}", member.id);
     }
 
-    /// Sends SIGTERM to every server. A second SIGTERM makes a server exit immediately.
+    /// Signals every server. A second SIGTERM makes a server exit immediately.
     fn stop(&mut self) {
+        // Temporary data needs no orderly shutdown.
+        let signal = if self.is_temporary { SIGKILL } else { SIGTERM };
         self.stopping.get_or_insert_with(Instant::now);
         for child in self.children.iter().flatten() {
-            send_signal(child, SIGTERM, false);
+            send_signal(child, signal, false);
         }
     }
 
@@ -274,6 +355,7 @@ fn describe(status: ExitStatus) -> String {
 fn spawn(
     member: &LocalServer,
     index: usize,
+    is_quiet: bool,
     events: Sender<LocalEnsembleEvent>,
 ) -> io::Result<Child> {
     let mut command = Command::new(std::env::current_exe()?);
@@ -283,11 +365,14 @@ fn spawn(
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .process_group(0);
+    if is_quiet {
+        command.env(LOG_VARIABLE, "warn");
+    }
     die_with_parent(&mut command);
     let mut child = command.spawn()?;
     let stderr = child.stderr.take().expect("stderr is piped");
     let id = member.id;
-    std::thread::Builder::new()
+    thread::Builder::new()
         .name(format!("log of {id}"))
         .spawn(move || {
             forward_lines(stderr, id, |line| {
@@ -308,12 +393,12 @@ fn forward_lines(from: impl Read, id: u16, mut seen: impl FnMut(&[u8])) {
         .read_until(b'\n', &mut line)
         .is_ok_and(|bytes| bytes > 0)
     {
-        seen(&line);
         let mut marked = format!("[{id}] ").into_bytes();
         marked.append(&mut line);
         if !marked.ends_with(b"\n") {
             marked.push(b'\n');
         }
         let _ = io::stderr().lock().write_all(&marked);
+        seen(&marked);
     }
 }

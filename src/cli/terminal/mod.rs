@@ -6,6 +6,7 @@ pub(crate) mod interrupt;
 pub(crate) mod progress;
 pub(crate) mod table;
 pub(crate) mod typed_flags;
+pub(crate) mod welcome;
 mod width;
 
 pub(crate) use width::LineWidth;

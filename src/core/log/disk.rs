@@ -76,6 +76,10 @@ pub trait Disk {
     /// Sets the file's length to `bytes`. New bytes read as zero. Whether space is reserved depends
     /// on the file system.
     fn allocate(&self, file: &Self::File, bytes: u64) -> Result<(), Errno>;
+    /// Whether a new segment gets its disk space at once, and not with each write.
+    fn preallocates(&self) -> bool {
+        true
+    }
     /// Fills `buf` or fails. Reading past the end fails with EIO.
     fn read_at(&self, file: &Self::File, offset: u64, buf: &mut [u8]) -> Result<(), Errno>;
     /// Like [`Disk::read_at`], to verify a bulk write. It may wait so that the log comes first.
@@ -134,6 +138,9 @@ where
     }
     fn allocate(&self, file: &Self::File, bytes: u64) -> Result<(), Errno> {
         (**self).allocate(file, bytes)
+    }
+    fn preallocates(&self) -> bool {
+        (**self).preallocates()
     }
     fn read_at(&self, file: &Self::File, offset: u64, buf: &mut [u8]) -> Result<(), Errno> {
         (**self).read_at(file, offset, buf)

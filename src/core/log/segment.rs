@@ -352,7 +352,12 @@ fn fill<D: Disk>(disk: &D, name: &str, bytes: u64, slice: Range<u64>) -> Result<
     } else {
         reopen(disk, name)?
     };
-    write_zeros(disk, &file, slice.clone())?;
+    if disk.preallocates() {
+        write_zeros(disk, &file, slice.clone())?;
+    } else if slice.end == bytes {
+        // A new file reads as zeros, so only its length must be durable.
+        disk.sync(&file)?;
+    }
     if slice.end == bytes {
         disk.sync_names()
     } else {

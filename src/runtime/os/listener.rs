@@ -118,6 +118,20 @@ pub fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
+/// A free loopback port that is held for a server. The kernel gives it to no socket that asks for
+/// any port, but a server can listen on it, because both set SO_REUSEADDR.
+pub struct ReservedPort(TcpListenSocket);
+
+impl ReservedPort {
+    pub fn any() -> Result<ReservedPort, ListenError> {
+        TcpListenSocket::bind((Ipv4Addr::LOCALHOST, 0).into()).map(ReservedPort)
+    }
+
+    pub fn number(&self) -> u16 {
+        self.0.address.port()
+    }
+}
+
 fn bind_socket(address: SocketAddr) -> io::Result<Socket> {
     let open = |domain| Socket::new(domain, Type::STREAM, Some(Protocol::TCP));
     let (socket, local) = if !address.ip().is_unspecified() {

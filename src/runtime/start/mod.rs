@@ -5,7 +5,7 @@
 //! start or dies, the process exits.
 
 mod data_dir;
-mod signals;
+pub(crate) mod signals;
 mod takeover;
 
 use crate::admin_server;
@@ -76,7 +76,21 @@ pub struct ServeOptions<'a> {
     /// Rereads the configuration on SIGHUP, and reports its own errors.
     pub reload: &'a dyn Fn() -> Option<Settings>,
     /// Runs once clients are served.
-    pub on_serving: &'a dyn Fn(),
+    pub on_serving: &'a dyn Fn(Endpoints),
+}
+
+/// Where a server can be reached, with the ports that the kernel has chosen.
+pub struct Endpoints {
+    /// The client port, or else the TLS-only port.
+    pub client: std::net::SocketAddr,
+    console_url: http::ConsoleUrl,
+}
+
+impl Endpoints {
+    /// Blocks until the admin port is open, or has failed to open.
+    pub fn wait_for_console_url(&self) -> Option<&str> {
+        self.console_url.wait().as_deref()
+    }
 }
 
 /// Makes the settings that are cheap only before the process has threads and a large heap.
@@ -110,12 +124,13 @@ pub fn serve(mut config: Settings, options: ServeOptions<'_>) -> Result<(), Star
             disk,
             recovered,
             state,
-        }) => (Arc::new(disk), Some((recovered, state))),
+        }) => (disk, Some((recovered, state))),
         None => (
-            Arc::new(FileDisk::open(&config.data.dir, &config.data.log_dir)?),
+            FileDisk::open(&config.data.dir, &config.data.log_dir)?,
             None,
         ),
     };
+    let disk = Arc::new(disk.preallocating(config.data.preallocate));
     takeover::leave_unsealed(&disk, &config, is_new)?;
     let listeners = ClientListeners::bind(&config)?;
     let learners = zk_learners::ZkLearnerListeners::bind(&config.learners)?;
@@ -188,7 +203,7 @@ pub fn serve(mut config: Settings, options: ServeOptions<'_>) -> Result<(), Star
         preload,
         membership_file,
     };
-    let may_fall_back = config.threads.runtime == config::IoRuntime::Auto;
+    let may_fall_back = config.threads.runtime == falconer_config::IoRuntime::Auto;
     let mut running = RunningServer::start(
         server,
         config,
@@ -326,6 +341,7 @@ struct RunningServer {
     advertised: Arc<SharedClusterState>,
     fence: Arc<Fence>,
     listeners: ClientListeners,
+    console_url: http::ConsoleUrl,
     backlog: u32,
     cores: Vec<CoreThread>,
     signals: Arc<SignalHandler>,
@@ -500,6 +516,7 @@ impl RunningServer {
             advertised: introduction,
             fence,
             listeners,
+            console_url: http.console_url(),
             backlog,
             cores,
             signals,
@@ -511,7 +528,7 @@ impl RunningServer {
     fn run(
         &mut self,
         reload: &dyn Fn() -> Option<Settings>,
-        on_serving: &dyn Fn(),
+        on_serving: &dyn Fn(Endpoints),
     ) -> Result<(), StartError> {
         let mut loading = self.server.cores.len();
         loop {
@@ -527,7 +544,13 @@ impl RunningServer {
                         self.begin()?;
                     }
                 }
-                Ok(LifecycleEvent::Serving) => self.on_serving().map(|()| on_serving())?,
+                Ok(LifecycleEvent::Serving) => {
+                    self.on_serving()?;
+                    on_serving(Endpoints {
+                        client: self.listeners.first_address(),
+                        console_url: self.console_url.clone(),
+                    });
+                }
                 Ok(LifecycleEvent::Failed(error)) => return Err(error),
                 Ok(LifecycleEvent::Stopping) => return Ok(()),
                 Ok(LifecycleEvent::Reload) => {

@@ -111,10 +111,9 @@ impl HttpListener {
             sleep(RECOVERY_POLL).await;
         }
         if self.is_admin {
-            tracing::info!(
-                url = %format_args!("{}://{address}/", if https_only { "https" } else { "http" }),
-                "admin server listening"
-            );
+            let url = format!("{}://{address}/", if https_only { "https" } else { "http" });
+            tracing::info!(%url, "admin server listening");
+            state.console_url.get_or_init(|| Some(url));
         } else {
             tracing::info!(
                 url = %format_args!("http://{address}/metrics"),
@@ -127,11 +126,15 @@ impl HttpListener {
         let listener = match bind(self.address).await {
             Ok(listener) => listener,
             Err(error) => {
-                return tracing::warn!(
+                tracing::warn!(
                     address = %self.address,
                     %error,
                     "cannot bind HTTP port; serving clients without it"
                 );
+                if self.is_admin {
+                    state.console_url.get_or_init(|| None);
+                }
+                return;
             }
         };
         let https_only = self.is_admin && state.config.https_only;

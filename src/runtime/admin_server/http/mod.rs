@@ -54,6 +54,7 @@ struct HttpState {
     queries: OnceLock<mpsc::Sender<FourLetterRequest>>,
     tls: Arc<HttpTls>,
     config: AdminSection,
+    console_url: ConsoleUrl,
     /// This server's client address.
     client_address: SocketAddr,
     operators: OperatorAuth,
@@ -69,10 +70,20 @@ struct HttpState {
     enforces_encryption: bool,
 }
 
+/// Set once the admin port serves all routes, or to `None` once it is known that it will not.
+pub(crate) type ConsoleUrl = Arc<OnceLock<Option<String>>>;
+
 /// Handle to the HTTP thread, if it runs.
 pub(crate) struct HttpServer(Option<Arc<HttpState>>);
 
 impl HttpServer {
+    pub(crate) fn console_url(&self) -> ConsoleUrl {
+        match &self.0 {
+            Some(state) if state.config.enabled => state.console_url.clone(),
+            _ => Arc::new(OnceLock::from(None)),
+        }
+    }
+
     /// Serves all routes from now on. Call once the data directory is recovered and the admin
     /// thread runs.
     pub(crate) fn open(&self, disk: &FileDisk, queries: mpsc::Sender<FourLetterRequest>) {
@@ -117,6 +128,7 @@ pub(crate) fn start(
         queries: OnceLock::new(),
         tls,
         config: config.admin.clone(),
+        console_url: ConsoleUrl::default(),
         client_address: config
             .tls_address()
             .filter(|_| !config.client.uses_port())
