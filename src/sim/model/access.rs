@@ -132,7 +132,11 @@ pub fn authenticated(ids: &[AuthId], credentials: &[u8]) -> Vec<AuthId> {
 /// Returns an entry's id as getACL shows it, which depends on the reader's admin permission.
 pub fn shown(entry: &Acl, administers: bool) -> String {
     if entry.scheme == "digest" && !administers {
-        format!("{}:x", entry.id.split(':').next().unwrap_or(""))
+        match entry.id.split(':').next().unwrap_or("") {
+            // The workload's credential without a colon.
+            "bare" => "(hidden):x".into(),
+            user => format!("{user}:x"),
+        }
     } else {
         entry.id.clone()
     }

@@ -81,7 +81,7 @@ class Worker:
 
 
 class Clients:
-    """A reader starts on each server, and holds a lock. Curator holds one on the victim, and a writer starts on another server."""
+    """A reader and a writer start on each server. The readers hold a lock each, and Curator holds one on the victim."""
 
     def __init__(self, ensemble: FaultyEnsemble, scene: Scene, resources: contextlib.ExitStack) -> None:
         self.ensemble, self.scene, self.resources = ensemble, scene, resources
@@ -96,10 +96,8 @@ class Clients:
             for first in range(3):
                 self.add_reader(self.connect(first))
 
-        if scene.has_writer:
-            writer = self.connect(0)
-            writer.create("/written")
-            self.workers.append(self.keep(Worker(writer, lambda: writer.set("/written", bytes(100)))))
+        for first in range(3):
+            self.add_writer(self.connect(first), f"/written-{first}")
 
     def keep(self, resource):
         return self.resources.enter_context(contextlib.closing(resource))
@@ -115,6 +113,10 @@ class Clients:
 
     def add_reader(self, client: KazooClient) -> None:
         self.workers.append(self.keep(Worker(client, lambda: client.exists("/"))))
+
+    def add_writer(self, client: KazooClient, path: str) -> None:
+        client.create(path)
+        self.workers.append(self.keep(Worker(client, lambda: client.set(path, bytes(100)))))
 
     def add_locks(self) -> None:
         timeout_s = self.scene.timeout_s

@@ -30,8 +30,6 @@ class Scene:
     victim_leads: bool = False
     settings: dict[str, object] = field(default_factory=dict)
     has_locks: bool = True
-    # A stall of a second on a busy machine can disconnect a client that has a write in flight.
-    has_writer: bool = True
     has_volumes: bool = False
     # If set, only the releases with a lease are compared.
     guarantee: str = ""
@@ -91,19 +89,18 @@ def leader_crash_while_victim_lags(ensemble: FaultyEnsemble) -> Iterator[None]:
 
 
 pause = FaultyEnsemble.stopped_process
-READERS = {"has_locks": False, "has_writer": False}
 PATIENT = {"replication.leaderless_ms": 60_000}
 LOCAL = {"localSessionsEnabled": "true", "localSessionsUpgradingEnabled": "true"}
 
 SCENES = [
     Scene("pause-within-lease", pause, (2, 3), timeout_s=18),
     Scene("pause-beyond-lease", pause, (7, 8), timeout_s=18),
-    Scene("pause-beyond-sync-limit", pause, (12, 13), timeout_s=30, has_writer=False),
+    Scene("pause-beyond-sync-limit", pause, (12, 13), timeout_s=30),
     Scene("pause-beyond-session", pause, (20, 22), timeout_s=10),
     Scene("leader-pause-beyond-lease", pause, (12, 13), timeout_s=30, victim_leads=True),
     Scene("leader-pause-on-slow-links", pause_on_slow_links, (16, 18), timeout_s=15, victim_leads=True),
     Scene("leader-crash", crash, (3, 5), timeout_s=10, victim_leads=True),
-    Scene("leader-crash-while-follower-lags", leader_crash_while_victim_lags, (20, 22), timeout_s=36, **READERS),
+    Scene("leader-crash-while-follower-lags", leader_crash_while_victim_lags, (20, 22), timeout_s=36, has_locks=False),
     Scene("follower-restart", restart, (1, 3), timeout_s=10),
     Scene("leader-restart", restart, (1, 3), timeout_s=10, victim_leads=True),
     Scene("short-partition", FaultyEnsemble.partition, (2, 2.5), timeout_s=18),
@@ -113,7 +110,7 @@ SCENES = [
     Scene("lagging-link", slow_link(7000), (14, 16), timeout_s=10, guarantee=NO_QUORUM),
     Scene("short-disk-hang", FaultyEnsemble.hung_disk, (2, 2.5), timeout_s=18, has_volumes=True),
     Scene("long-disk-hang", FaultyEnsemble.hung_disk, (14, 16), timeout_s=10, has_volumes=True),
-    Scene("lost-quorum", lost_quorum, (20, 22), timeout_s=10, settings=PATIENT, guarantee=NO_QUORUM, **READERS),
-    Scene("lost-quorum-with-local-sessions", lost_quorum, (20, 22), timeout_s=10, settings=PATIENT | LOCAL, **READERS),
+    Scene("lost-quorum", lost_quorum, (20, 22), timeout_s=10, settings=PATIENT, guarantee=NO_QUORUM, has_locks=False),
+    Scene("lost-quorum-with-local-sessions", lost_quorum, (20, 22), timeout_s=10, settings=PATIENT | LOCAL, has_locks=False),
 ]
 BY_NAME = {scene.name: scene for scene in SCENES}

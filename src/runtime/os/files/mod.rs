@@ -67,6 +67,7 @@ pub struct FileDisk {
     data: Arc<LockedDirectory>,
     separate_log: Option<Arc<LockedDirectory>>,
     direct: bool,
+    preallocates: bool,
     segments: OpenSegments,
     deletions: DeletionWatch,
     displaced: DisplacedPaths,
@@ -122,6 +123,7 @@ impl FileDisk {
             data: Arc::new(data),
             separate_log: separate_log.map(Arc::new),
             direct,
+            preallocates: true,
             segments: OpenSegments::default(),
             deletions: DeletionWatch::default(),
             displaced: DisplacedPaths::default(),
@@ -134,6 +136,12 @@ impl FileDisk {
             shortages: AtomicU64::new(0),
             free_bytes: AtomicU64::new(u64::MAX),
         })
+    }
+
+    /// See [`Disk::preallocates`].
+    pub(crate) fn preallocating(mut self, preallocates: bool) -> FileDisk {
+        self.preallocates = preallocates;
+        self
     }
 
     /// Returns the absolute paths that the data directory and the log directory had when they were
@@ -269,6 +277,10 @@ impl Disk for FileDisk {
 
     fn allocate(&self, file: &DataFile, bytes: u64) -> Result<(), Errno> {
         file.0.set_len(bytes).map_err(errno)
+    }
+
+    fn preallocates(&self) -> bool {
+        self.preallocates
     }
 
     fn read_at(&self, file: &DataFile, offset: u64, buf: &mut [u8]) -> Result<(), Errno> {
