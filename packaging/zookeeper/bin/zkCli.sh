@@ -19,6 +19,7 @@ while [[ ${1:-} = -* ]]; do
     esac
     shift 2 || fail "$usage"
 done
+read_env_scripts CLIENT_JVMFLAGS JVMFLAGS
 export_client_properties "${CLIENT_JVMFLAGS:-}" "${JVMFLAGS:-}"
 # ZooKeeper's client sets a hard quota whether or not the server enforces it.
 export FALCONER_FORCE_QUOTA=true

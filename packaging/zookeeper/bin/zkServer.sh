@@ -9,6 +9,7 @@ if [[ ${1:-} = --config && $# -ge 2 ]]; then
     ZOOCFGDIR=$2
     shift 2
 fi
+read_env_scripts ZOOCFGDIR ZOOCFG ZOOPIDFILE ZOO_LOG_DIR
 action=${1:-}
 config=${2:-${ZOOCFG:-zoo.cfg}}
 [[ $config = */* ]] || config=${ZOOCFGDIR:-/conf}/$config
@@ -88,6 +89,7 @@ stop() {
 
 # Prints the line `Mode:` of the server on a TLS port.
 ask_tls() {
+    read_env_scripts CLIENT_JVMFLAGS SERVER_JVMFLAGS JVMFLAGS
     export_client_properties "${CLIENT_JVMFLAGS:-}" "${SERVER_JVMFLAGS:-}" "${JVMFLAGS:-}"
     local address=$1:$2
     [[ $1 != *:* ]] || address=[$1]:$2

@@ -127,6 +127,31 @@ def test_readiness_checks_of_other_images(make_server):
         subprocess.run(check, env=environment, check=True)
 
 
+@pytest.mark.parametrize("script", ["zookeeper-env.sh", "java.env"])
+def test_the_scripts_use_the_variables_of_an_environment_script(make_server, script):
+    tls, port = servers.ROOT / "tests/tls", servers.free_port()
+    stores = {"ssl.keyStore.location": tls / "server.pem", "ssl.trustStore.location": tls / "ca.pem"}
+    server = make_server({"secureClientPort": port, **stores})
+    server.write_config(server.settings).rename(server.home / "other.cfg")
+    flags = " ".join(f"-Dzookeeper.{key}={value}" for key, value in {"client.secure": "true", **stores}.items())
+    variables = f'ZOOCFG=other.cfg\nZOOPIDFILE=$PWD/server.pid\nexport ZOO_LOG_DIR=$PWD/output\nCLIENT_JVMFLAGS="{flags}"\n'
+    (server.home / script).write_text(variables)
+    path = f"{servers.ROOT}/packaging/zookeeper/bin:{servers.BINARY.parent}:{os.environ['PATH']}"
+
+    def run(*command):
+        return subprocess.run(command, cwd=server.home, env={**os.environ, "PATH": path, "ZOOCFGDIR": str(server.home)}).returncode
+
+    assert run("zkServer.sh", "start") == 0
+    try:
+        assert (server.home / "server.pid").exists()
+        (output,) = server.home.glob("output/*.out")
+        wire.eventually(lambda: servers.SERVING in output.read_text(), within_s=40)
+        assert run("zkCli.sh", "-server", f"localhost:{port}", "ls", "/") == 0
+    finally:
+        assert run("zkServer.sh", "stop") == 0
+    assert not (server.home / "server.pid").exists()
+
+
 def test_a_server_behind_nat_is_pointed_to_the_setting(make_server):
     # The server fails to bind this address, and so sends nothing.
     server = make_server({"server.1": "192.0.2.1:2888:3888", "standaloneEnabled": "false", "admin.enableServer": "false"})
