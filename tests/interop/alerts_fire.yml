@@ -18,7 +18,7 @@ tests:
       - { series: 'falconer_behind_txns{job="falconer",instance="b",server="1"}', values: "20000x30" }
       - { series: 'open_file_descriptor_count{job="falconer",instance="b"}', values: "1000x30" }
       - { series: 'max_file_descriptor_count{job="falconer",instance="b"}', values: "1024x30" }
-      - { series: 'falconer_request_seconds_bucket{job="falconer",instance="b",operation="set_data",le="0.5"}', values: "0+1x30" }
+      - { series: 'falconer_request_seconds_bucket{job="falconer",instance="b",operation="set_data",le="1.0"}', values: "0+1x30" }
       - { series: 'falconer_request_seconds_bucket{job="falconer",instance="b",operation="set_data",le="2.0"}', values: "0+100x30" }
       - { series: 'falconer_request_seconds_bucket{job="falconer",instance="b",operation="set_data",le="+Inf"}', values: "0+100x30" }
       - { series: 'num_alive_connections{job="falconer",instance="b"}', values: "95x30" }
@@ -35,6 +35,9 @@ tests:
       - { series: 'falconer_watches_refused{job="falconer",instance="b"}', values: "0x30" }
       - { series: 'falconer_certificate_days_left{job="falconer",instance="b"}', values: "9x30" }
       - { series: 'falconer_start_time_seconds{job="falconer",instance="b"}', values: "0+60x30" }
+      - { series: 'falconer_feed_history_seconds{job="falconer",instance="b"}', values: "60x30" }
+      - { series: 'falconer_feed_history_cut{job="falconer",instance="b"}', values: "1x30" }
+      - { series: 'falconer_feed_consumers{job="falconer",instance="b"}', values: "2x30" }
       - { series: 'digest_mismatches_count{job="falconer",instance="b"}', values: "1x30" }
       - { series: 'falconer_tree_repairs{job="falconer",instance="b"}', values: "0x10 1x20" }
       - { series: 'falconer_differing_peers{job="falconer",instance="b"}', values: "1x30" }
@@ -65,6 +68,7 @@ tests:
           - { labels: '{alertname="FalconerSlowWrites"}', value: 1 }
           - { labels: '{alertname="FalconerRefusesClients"}', value: 1 }
           - { labels: '{alertname="FalconerCertificateEnds"}', value: 1 }
+          - { labels: '{alertname="FalconerFeedHistoryShort"}', value: 1 }
           - { labels: '{alertname="FalconerSkipsChanges"}', value: 1 }
           - { labels: '{alertname="FalconerRepairedCorruption"}', value: 1 }
           - { labels: '{alertname="FalconerCorrupt"}', value: 1 }

@@ -6,6 +6,7 @@ import json
 import re
 import subprocess
 import time
+import urllib.request
 from pathlib import Path
 
 import pytest
@@ -80,6 +81,19 @@ def test_alert_rules_are_sound_and_quiet(monitored):
         rules = [rule for group in prometheus.get("rules")["groups"] for rule in group["rules"]]
     assert [(rule["name"], rule["health"]) for rule in rules] == [(name, "ok") for name in names]
     assert [rule["name"] for rule in rules if rule["state"] == "firing"] == []
+
+
+def test_the_threshold_of_a_latency_alert_is_the_bound_of_a_bucket(make_server):
+    """Prometheus interpolates within a bucket, so any other threshold would fire for faster requests too."""
+    port = servers.free_port()
+    wire.open_session(make_server({"metricsProvider.httpPort": port}).start().port).create("/app")
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as response:
+        metrics = response.read().decode()
+
+    rules = re.findall(r"histogram_quantile.*rate\((\w+).* > ([\d.]+)$", (MONITORING / "alerts.yml").read_text(), re.MULTILINE)
+    assert rules
+    for name, threshold in rules:
+        assert float(threshold) in {float(bound) for bound in re.findall(rf'{name}{{.*le="(.*?)"', metrics)}, name
 
 
 def test_every_alert_rings_when_its_time_has_come():
