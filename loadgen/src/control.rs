@@ -60,6 +60,10 @@ fn code_hint(code: Code) -> &'static str {
             "; pass credentials with --auth, --sasl or --client-config, or choose a --root that \
              this client may write"
         }
+        Code::INVALID_ACL => {
+            "; check --acl. For an `auth` entry, pass credentials with --auth, --sasl or \
+             --client-config"
+        }
         Code::SESSION_CLOSED_REQUIRE_AUTH => {
             "; pass credentials with --auth, --sasl or --client-config"
         }

@@ -19,7 +19,7 @@ use falconer_runtime::logging::stderr_line;
 use falconer_runtime::{die_with_parent, send_signal};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGKILL, SIGTERM};
 use signal_hook::iterator::Signals;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::unix::process::{CommandExt, parent_id};
 use std::path::{Path, PathBuf};
@@ -32,6 +32,8 @@ use std::time::{Duration, Instant};
 const STOP_WAIT: Duration = Duration::from_secs(10);
 /// Marks the line that a server prints when it is ready, in every log format.
 const READY_MARKER: &str = "serving clients on ";
+/// Marks the warning about a peer that does not listen.
+const REFUSED_MARKER: &str = "error=Connection refused";
 const PARENT_POLL: Duration = Duration::from_millis(100);
 /// A server opens its admin port in the background, and gives up after two seconds.
 const ADMIN_PORT_WAIT: Duration = Duration::from_secs(3);
@@ -351,7 +353,7 @@ fn describe(status: ExitStatus) -> String {
 }
 
 /// Starts a server in its own process group, so that terminal signals reach only this process,
-/// which forwards them.
+/// which forwards them. Its log lines go to standard error, prefixed with its id.
 fn spawn(
     member: &LocalServer,
     index: usize,
@@ -375,30 +377,19 @@ fn spawn(
     thread::Builder::new()
         .name(format!("log of {id}"))
         .spawn(move || {
-            forward_lines(stderr, id, |line| {
-                if String::from_utf8_lossy(line).contains(READY_MARKER) {
+            let mut is_starting = true;
+            for line in BufReader::new(stderr).split(b'\n').map_while(Result::ok) {
+                let line = String::from_utf8_lossy(&line);
+                // The servers start together, so the first ones find no peer listening yet.
+                if !(is_quiet && is_starting && line.contains(REFUSED_MARKER)) {
+                    let _ = io::stderr().write_all(format!("[{id}] {line}\n").as_bytes());
+                }
+                if line.contains(READY_MARKER) {
+                    is_starting = false;
                     let _ = events.send(LocalEnsembleEvent::Serves(index));
                 }
-            });
+            }
             let _ = events.send(LocalEnsembleEvent::Ended(index));
         })?;
     Ok(child)
-}
-
-/// Copies lines to standard error, prefixed with the server id.
-fn forward_lines(from: impl Read, id: u16, mut seen: impl FnMut(&[u8])) {
-    let mut from = BufReader::new(from);
-    let mut line = Vec::new();
-    while from
-        .read_until(b'\n', &mut line)
-        .is_ok_and(|bytes| bytes > 0)
-    {
-        let mut marked = format!("[{id}] ").into_bytes();
-        marked.append(&mut line);
-        if !marked.ends_with(b"\n") {
-            marked.push(b'\n');
-        }
-        let _ = io::stderr().lock().write_all(&marked);
-        seen(&marked);
-    }
 }

@@ -13,7 +13,7 @@ import pytest
 import servers
 import wire
 from command_line import connected, run
-from kazoo.exceptions import ConnectionLoss
+from kazoo.exceptions import BadArgumentsError
 from path_examples import blocks
 
 pytestmark = pytest.mark.falconer_only("tests Falconer's own command")
@@ -69,7 +69,7 @@ def test_requests_have_the_usual_limit_and_the_log_outgrows_its_first_segment(sc
         for _ in range(70):
             client.set("/large", b"x" * 1_000_000)
         assert client.get("/large")[1].version == 70
-        with pytest.raises(ConnectionLoss):
+        with pytest.raises(BadArgumentsError):
             client.set("/large", b"x" * (1 << 20))
 
 

@@ -11,6 +11,7 @@ import urllib.request
 
 import pytest
 import servers
+import wire
 from command_line import connected
 
 pytestmark = pytest.mark.falconer_only("tests Falconer's output")
@@ -39,7 +40,7 @@ def shell(directory, command):
 @pytest.mark.parametrize("command", ["--client-port 0 --admin-port 0", "ensemble --data-dir three --base-port 0"])
 def test_the_last_lines_can_be_followed(tmp_path, command):
     with on_terminal(tmp_path, *command.split()) as lines:
-        assert lines[-5].startswith("falconer: ready") and len(lines) < 20
+        assert lines[-5].startswith("falconer: ready") and len(lines) < 20 and "Connection refused" not in "".join(lines)
         clients, console, sign_in, to_try = (re.split(r"\s{2,}", line.strip())[1] for line in lines[-4:])
         with connected(clients) as client:
             client.create("/first")
@@ -56,6 +57,7 @@ def test_a_console_whose_port_is_taken_is_not_promised(tmp_path):
 
 
 def test_a_log_has_no_such_lines(make_server):
-    server = make_server().start()
-    server.stop()
+    server = make_server({"admin.serverPort": 0}).start()
+    wire.eventually(lambda: "admin server listening" in server.log())
+    server.terminate()
     assert "serving clients on" in server.log() and "Ctrl-C" not in server.log()

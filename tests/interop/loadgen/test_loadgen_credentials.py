@@ -30,6 +30,7 @@ def client_file(file, hosts):
 def test_every_session_logs_in(server, target, tmp_path, monkeypatch):
     write = ["write", "--server", server.hosts, *target]
     assert "pass credentials with --auth" in loadgen(*write, status=2)
+    assert "choose a --root" in loadgen(*write, "--auth", "digest:bob:other", status=2)
     assert "expected SCHEME:CREDENTIALS" in loadgen(*write, "--auth", "hunter2", status=2)
     assert "hunter2" not in loadgen(*write, "--auth", ANN, "--json")
     loadgen(*write, "--client-config", client_file(tmp_path / "client.toml", server.hosts))
@@ -43,7 +44,7 @@ def test_no_setting_is_read_unasked_and_no_file_selects_the_target(server, targe
     file = client_file(tmp_path / "falconer/client.toml", closed)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     monkeypatch.setenv("FALCONER_SERVER", closed)
-    assert "NoAuth" in loadgen("write", "--server", server.hosts, *target, status=2)
+    assert "cannot create" in loadgen("write", "--server", server.hosts, *target, status=2)
     assert f"write on {server.hosts}" in loadgen("write", "--server", server.hosts, *target, "--client-config", file)
 
 
@@ -51,7 +52,7 @@ def test_a_saved_password_goes_only_to_its_hosts(server, target, tmp_path):
     file = client_file(tmp_path / "client.toml", "127.0.0.2:1")
     for command in (["write", "--server", server.hosts], ["compare", f"a={server.hosts}", f"b={server.hosts}"]):
         text = loadgen(*command, *target, "--client-config", file, status=2)
-        assert "not sending the passwords" in text and "NoAuth" in text
+        assert "not sending the passwords" in text and "cannot create" in text
 
 
 @pytest.mark.slow
