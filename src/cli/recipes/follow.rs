@@ -5,7 +5,7 @@
 
 use super::checkpoint::{Checkpoint, Unfinished};
 use super::process_tree::{ProcessTree, was_killed};
-use super::supervisor;
+use super::{handled_signals, reader, supervisor};
 use crate::connection::{ConsumerError, FeedConsumer};
 use crate::error::CliError;
 use crate::output::{CommandOutput, NodeDataJson, NodeJson};
@@ -13,7 +13,7 @@ use falconer_client::{FeedEvent, NodeUpdate};
 use falconer_runtime::logging::stderr_line;
 use falconer_wire::feed::{FeedChangeKind, FeedPosition, FeedStart};
 use serde::Serialize;
-use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::SIGCHLD;
 use signal_hook::iterator::Signals;
 use std::ffi::OsString;
 use std::io::Write;
@@ -41,7 +41,7 @@ pub(super) struct FeedHandler<'a> {
     out: CommandOutput,
     checkpoint: Option<Checkpoint>,
     signals: Signals,
-    /// A signal that arrived while the program ran.
+    /// A signal that arrived while a change was handled.
     stop_signal: Option<i32>,
 }
 
@@ -51,7 +51,10 @@ impl<'a> FeedHandler<'a> {
         json: bool,
         checkpoint: Option<Checkpoint>,
     ) -> Result<FeedHandler<'a>, CliError> {
-        let signals = Signals::new([SIGCHLD, SIGHUP, SIGINT, SIGTERM])?;
+        let signals = Signals::new(handled_signals())?;
+        if program.is_empty() {
+            reader::exit_soon_after_signal()?;
+        }
         Ok(FeedHandler {
             program,
             out: CommandOutput::new(json, false),
@@ -222,8 +225,15 @@ impl<'a> FeedHandler<'a> {
             },
         };
         self.out
-            .result(&record, format_args!("{} {event} {path}", record.zxid))
-            .map(|()| 0)
+            .result(&record, format_args!("{} {event} {path}", record.zxid))?;
+        // The checkpoint must not pass a change that is lost if the reader exits.
+        if self.checkpoint.is_some() {
+            self.stop_signal = reader::wait_until_read(|pause| {
+                std::thread::sleep(pause);
+                self.check_signals()
+            })?;
+        }
+        Ok(0)
     }
 
     /// Runs the program with `input` on its standard input, and passes signals on to it.

@@ -60,10 +60,12 @@ impl HoldCommand for MemberArgs {
 impl MemberArgs {
     /// Creates the node. If another session owns it, sets a watch on it and returns false.
     fn join(&self, connection: &mut ClientConnection) -> Result<bool, CliError> {
+        // Curator's GroupMember cannot list a group in which a member's data is null.
+        let data = self.data.as_deref().unwrap_or_default();
         match create(
             connection,
             &self.path,
-            self.data.as_ref().map(String::as_bytes),
+            Some(data.as_bytes()),
             self.acl.list(),
             CreateMode::Ephemeral,
             None,

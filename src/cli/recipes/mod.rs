@@ -107,6 +107,10 @@ fn retry_on_disconnect<T>(
 }
 
 fn wait_for_connection(connection: &mut ClientConnection) -> Result<(), CliError> {
+    // An earlier wait may have taken the event that said so.
+    if connection.is_over() {
+        return Err(CliError::Expired);
+    }
     loop {
         match connection.next_event(None) {
             Some(SessionEvent::Resumed) => return Ok(()),

@@ -191,8 +191,7 @@ impl QueueTake {
             let item = reply.reply().data_and_stat()?.0.unwrap_or_default();
 
             // On failure, the claim is deleted with the session and another consumer gets the item.
-            let mut signal = None;
-            if self.program.is_given() {
+            let signal = if self.program.is_given() {
                 let exit = self.program.run_while(
                     std::slice::from_ref(&claim.node),
                     connection,
@@ -202,16 +201,16 @@ impl QueueTake {
                 if exit.code != 0 {
                     return Ok(exit.code);
                 }
-                signal = exit.signal;
+                exit.signal
             } else {
-                self.print(&claim, item, is_json, connection)?;
-            }
+                self.print(&claim, item, is_json, connection)?
+            };
             claim.finish(connection)?;
 
             if !self.follow {
                 return Ok(0);
             }
-            // The program has finished its item in spite of the signal.
+            // The item was finished in spite of the signal.
             if let Some(number) = signal {
                 return Err(CliError::Signal(number));
             }
@@ -224,7 +223,7 @@ impl QueueTake {
         item: &[u8],
         is_json: bool,
         connection: &mut ClientConnection,
-    ) -> Result<(), CliError> {
+    ) -> Result<Option<i32>, CliError> {
         match reader::hand_over(&claim.item, item, is_json, connection) {
             // A closed pipe is the usual end of `--follow`. Otherwise success means one item taken.
             Err(error) if error.is_closed_pipe() && !self.follow => Err(CliError::Failed(format!(

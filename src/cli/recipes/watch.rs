@@ -3,7 +3,7 @@
 use super::checkpoint::{Checkpoint, Unfinished};
 use super::follow::{FeedHandler, feed_error};
 use super::process_tree::{ProcessTree, was_killed};
-use super::{ChildProgram, HoldCommand, hold_in_session, retry_on_disconnect, supervisor};
+use super::{ChildProgram, HoldCommand, hold_in_session, reader, retry_on_disconnect, supervisor};
 use crate::connection::{ClientConnection, ConnectOptions, FeedOptions, SessionEvent, access_to};
 use crate::error::CliError;
 use crate::output::CommandOutput;
@@ -73,6 +73,9 @@ impl HoldCommand for WatchArgs {
     fn hold(&self, connection: &mut ClientConnection) -> Result<u8, CliError> {
         let mut out = CommandOutput::new(self.json, false);
         let mut queued = VecDeque::new();
+        if !self.program.is_given() {
+            reader::exit_soon_after_signal()?;
+        }
         self.set(connection)?;
         loop {
             let (event, path) = match queued.pop_front().or_else(|| connection.next_event(None)) {

@@ -1,6 +1,7 @@
 //! `falconer tls check`: diagnoses a TLS connection step by step and suggests remedies. It
 //! continues after a failed check, so that one run reports every problem that a client can observe.
 
+use crate::output::CommandOutput;
 use crate::tls_options::{TlsOptions, host};
 use crate::{CliError, Exit};
 use clap::{Args, Subcommand};
@@ -50,10 +51,11 @@ struct TlsCheck {
 /// Exits with 0 if a client with these files could connect to the server, and with 1 otherwise.
 pub fn run(command: &TlsCommand) -> Exit {
     let TlsSubcommand::Check(check) = &command.command;
-    match check.run(&mut io::stdout().lock()) {
+    let mut out = CommandOutput::new(false, false);
+    out.ignore_closed_pipe();
+    match check.run(&mut out) {
         Ok(true) => Exit::Clean,
         Ok(false) => Exit::Failed,
-        Err(error) if error.is_closed_pipe() => Exit::Clean,
         Err(error) => {
             stderr_line!("{error}");
             error.exit()
@@ -70,12 +72,14 @@ struct CheckReport<'a> {
 impl CheckReport<'_> {
     fn record(&mut self, is_good: bool, what: &str) -> io::Result<()> {
         self.good &= is_good;
-        writeln!(self.out, "{} {what}", if is_good { "ok  " } else { "FAIL" })
+        writeln!(self.out, "{} {what}", if is_good { "ok  " } else { "FAIL" })?;
+        self.out.flush()
     }
 
     /// Prints an informational line.
     fn note(&mut self, what: &str) -> io::Result<()> {
-        writeln!(self.out, "     {what}")
+        writeln!(self.out, "     {what}")?;
+        self.out.flush()
     }
 
     /// Reports a certificate's validity period. `label` names the certificate, and `remedy` applies
