@@ -2,12 +2,12 @@
 //! what corruption would lose. Can also create a new data directory from it (see `survivor`). Never
 //! modifies the directory.
 
-pub(crate) mod survivor;
+mod survivor;
 
 use crate::Exit;
 use crate::output::print;
 use crate::storage::epochs;
-use clap::{Arg, ArgAction, ArgMatches, Args};
+use clap::Args;
 use falconer_core::log::disk::Disk;
 use falconer_core::log::loss::describe_loss;
 use falconer_core::log::recovery::{RecoveredLog, RecoveryError};
@@ -16,12 +16,11 @@ use falconer_core::log::segment;
 use falconer_runtime::logging::stderr_line;
 use falconer_runtime::os::files::FileDisk;
 use falconer_wire::shell;
+use falconer_wire::zxid::Zxid;
 use std::path::PathBuf;
-use survivor::RebuildOptions;
 
 /// Arguments of `falconer recover`.
 #[derive(Args, Debug)]
-#[command(args = rebuild_flags())]
 pub struct Recover {
     /// Data directory to inspect. No server may be running on it.
     #[arg(long, value_name = "DIR")]
@@ -37,58 +36,36 @@ pub struct Recover {
     /// that this server does not have are lost.
     #[arg(long, value_name = "NEW_DIR", conflicts_with = "show")]
     pub from_this_server: Option<PathBuf>,
+    /// With --from-this-server: a server with the old data stops when it meets the new ensemble,
+    /// and stays stopped.
+    #[arg(long, requires = "from_this_server", conflicts_with = "show")]
+    supersede: bool,
+    /// With --from-this-server: servers with the old data keep running, as they must if the new
+    /// ensemble is only a copy.
+    #[arg(long, requires = "from_this_server", conflicts_with_all = ["show", "supersede"])]
+    no_supersede: bool,
+    /// With --from-this-server: continue above this zxid (0x... or decimal), which clients have
+    /// seen.
+    #[arg(
+        long,
+        value_name = "ZXID",
+        value_parser = epochs::parse_after,
+        requires = "from_this_server",
+        conflicts_with = "show"
+    )]
+    after: Option<Zxid>,
 }
 
-const SUPERSEDE: &str = "supersede";
-const NO_SUPERSEDE: &str = "no-supersede";
-const AFTER: &str = "after";
-
-/// Programs construct [`Recover`], so it cannot have fields for these flags.
-fn rebuild_flags() -> [Arg; 3] {
-    let flag = |name: &'static str| {
-        Arg::new(name)
-            .long(name)
-            .requires("from_this_server")
-            .conflicts_with("show")
-    };
-    [
-        flag(SUPERSEDE).action(ArgAction::SetTrue).help(
-            "With --from-this-server: a server with the old data stops when it meets the new \
-             ensemble, and stays stopped",
-        ),
-        flag(NO_SUPERSEDE).action(ArgAction::SetTrue).conflicts_with(SUPERSEDE).help(
-            "With --from-this-server: servers with the old data keep running, as they must if the \
-             new ensemble is only a copy",
-        ),
-        flag(AFTER)
-            .value_name("ZXID")
-            .value_parser(epochs::parse_after)
-            .help("With --from-this-server: continue above this zxid (0x... or decimal), which clients have seen"),
-    ]
-}
-
-impl RebuildOptions {
-    /// `program` holds the whole command line.
-    pub(crate) fn of(program: &ArgMatches) -> RebuildOptions {
-        let Some(recover) = program.subcommand_matches("recover") else {
-            return RebuildOptions::default();
-        };
-        RebuildOptions {
-            supersedes: (recover.get_flag(SUPERSEDE) || recover.get_flag(NO_SUPERSEDE))
-                .then(|| recover.get_flag(SUPERSEDE)),
-            after: recover.get_one(AFTER).copied().unwrap_or_default(),
-        }
+impl Recover {
+    /// Whether the servers that keep the old data must stop, if the operator has chosen.
+    fn supersedes(&self) -> Option<bool> {
+        (self.supersede || self.no_supersede).then_some(self.supersede)
     }
 }
 
 /// Prints to standard output. Exits with 0 if the directory is intact (or, with `--show`, empty)
 /// and with 3 if it is corrupt or incomplete.
 pub fn run(recover: &Recover) -> Exit {
-    recover_with(recover, RebuildOptions::default())
-}
-
-/// Like [`run`], with the flags that [`Recover`] lacks.
-pub fn recover_with(recover: &Recover, options: RebuildOptions) -> Exit {
     let log_dir = recover.log_dir.as_ref().unwrap_or(&recover.data_dir);
     let disk = match FileDisk::open_existing(&recover.data_dir, log_dir) {
         Ok(disk) => disk,
@@ -106,15 +83,13 @@ pub fn recover_with(recover: &Recover, options: RebuildOptions) -> Exit {
         inspected = Ok(Ok(Box::new(salvaged.log)));
     }
     if let Ok(Ok(found)) = &inspected
-        && let Some(other) = found.continued_in(&disk)
+        && let Some(flaw) = disk.flaw_of(found)
     {
-        let moved = format!(
-            "these files were moved while the server ran, and its later writes are in {other}"
-        );
-        absent = Some(absent.map_or(moved.clone(), |absent| format!("{moved}; {absent}")));
+        let flaw = disk.describe_flaw(&flaw);
+        absent = Some(absent.map_or(flaw.clone(), |absent| format!("{flaw}; {absent}")));
     }
     let (mut text, exit) = match (inspected, &recover.from_this_server) {
-        (Ok(Ok(found)), Some(new)) => match survivor::rebuild(&disk, &found, new, options) {
+        (Ok(Ok(found)), Some(new)) => match survivor::rebuild(&disk, &found, new, recover) {
             Ok(text) => (
                 absent.map_or(String::new(), |absent| format!("Warning: {absent}.\n")) + &text,
                 Exit::Clean,
@@ -125,8 +100,8 @@ pub fn recover_with(recover: &Recover, options: RebuildOptions) -> Exit {
                 return error.exit();
             }
         },
-        (Ok(Ok(found)), None) => match (absent, found.lost_writes(&disk)) {
-            (Some(absent), _) => {
+        (Ok(Ok(found)), None) => match absent {
+            Some(absent) => {
                 let last = found.tail.zxid;
                 (
                     format!(
@@ -136,17 +111,7 @@ pub fn recover_with(recover: &Recover, options: RebuildOptions) -> Exit {
                     Exit::Corrupt,
                 )
             }
-            (None, Some(zxid)) => {
-                let last = found.tail.zxid;
-                (
-                    format!(
-                        "incomplete: the log ends at zxid \
-                         {last}, but this server has acknowledged writes up to {zxid}"
-                    ),
-                    Exit::Corrupt,
-                )
-            }
-            (None, None) => (describe(&found), Exit::Clean),
+            None => (describe(&found), Exit::Clean),
         },
         (Ok(Err(loss)), _) => (loss.to_string(), Exit::Corrupt),
         (Err(empty @ RecoveryError::Unformatted { .. }), _) => (

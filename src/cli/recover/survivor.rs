@@ -55,30 +55,22 @@ impl SurvivorError {
     }
 }
 
-/// The flags that modify `--from-this-server`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct RebuildOptions {
-    /// Whether the servers that keep the old data must stop, if the operator has chosen.
-    pub(super) supersedes: Option<bool>,
-    /// The new ensemble continues above this zxid.
-    pub(super) after: Zxid,
-}
-
 /// Creates the data directory `new` from the data `found` on `old`. Returns the report and the next
 /// steps for the operator.
 pub(crate) fn rebuild(
     old: &FileDisk,
     found: &RecoveredLog,
     new: &Path,
-    options: RebuildOptions,
+    options: &super::Recover,
 ) -> Result<String, SurvivorError> {
+    let after = options.after.unwrap_or_default();
     if found.is_empty() {
         return Err(SurvivorError::Empty);
     }
     let data_dir = outside_quarantine(old.dirs().0);
     let log_dir = outside_quarantine(old.dirs().1);
     let mut survivor = Survivor::load(old, found, hash_seed())?;
-    survivor.start_after(epochs::highest_around(data_dir).max(options.after.epoch()));
+    survivor.start_after(epochs::highest_around(data_dir).max(after.epoch()));
     let members = survivor.members();
     let server = if members.is_some() {
         server_id(found, data_dir)?
@@ -86,7 +78,7 @@ pub(crate) fn rebuild(
         found.superblock.server as u16
     };
     let mut listed = members.iter().flat_map(Members::servers);
-    let supersedes = match options.supersedes {
+    let supersedes = match options.supersedes() {
         None if listed.any(|member| member.id != server) => return Err(SurvivorError::Undecided),
         choice => choice.unwrap_or(false),
     };
@@ -126,7 +118,7 @@ pub(crate) fn rebuild(
     );
     let acknowledged = found.missing().max(found.lost_writes(old));
     let mut report = summary(server, found, acknowledged, new);
-    report += &after_note(options.after);
+    report += &after_note(after);
     if !others.is_empty() {
         report += if supersedes {
             "A server with the old data will stop when it meets the new ensemble.\n"
@@ -272,8 +264,8 @@ fn next_steps(install: &[String], others: &[Member], is_standby: bool) -> String
              3. Start the other servers with {configuration} and without their old data. To \
              quarantine that data, create\n   a directory named `damaged` in the data directory \
              first. The servers fetch the data and {roles}.\n\
-             4. Only if reconfigEnabled is set, add them as the super user:\n\n       falconer \
-             members add {}",
+             4. Only if features.reconfig (reconfigEnabled) is set, add them as the super \
+             user:\n\n       falconer members add {}",
             lines.join(" ")
         );
     }

@@ -261,7 +261,7 @@ def test_recover_names_the_directory_with_the_later_writes(make_server):
     use_other(server, "data")
     drills.assert_exits(server, f"the log has continued in {server.home / 'real-data'}")
     shown = falconer("recover", "--data-dir", server.data_dir, "--show", code=EXIT_CORRUPT)
-    assert f"its later writes are in {server.home / 'real-data'}" in shown.stdout.decode()
+    assert f"the log has continued in {server.home / 'real-data'}" in shown.stdout.decode()
     assert read(drills.rebuild(server)) == nodes
 
 
