@@ -14,6 +14,7 @@ use crate::resources::ResourceError;
 use falconer_core::log::recovery::RecoveryError;
 use falconer_core::pipeline::LoadError;
 use falconer_wire::limits::SHARDS_MAX;
+use falconer_wire::shell::quote;
 use falconer_wire::zxid::Zxid;
 use std::ffi::OsString;
 use std::fmt::Display;
@@ -58,7 +59,8 @@ pub enum StartError {
     #[error(
         "{directory} belongs to an ensemble, but the configuration is that of a standalone server. \
          List the servers in the configuration ({members}). If they are gone for good, run \
-         `falconer recover --data-dir {directory} --from-this-server NEW_DIR`"
+         `falconer recover --data-dir {} --from-this-server NEW_DIR`",
+        quote(.directory)
     )]
     NotStandalone { directory: String, members: String },
     #[error("{0}")]
@@ -76,8 +78,10 @@ pub enum StartError {
     #[error(
         "the log in {log_dir} ends at zxid {last}, but this server has acknowledged writes up to \
          {acknowledged}: the log is an old or incomplete copy. Nothing was changed. Put the \
-         current log back, or accept the loss with `falconer recover --data-dir {directory} \
-         --log-dir {log_dir} --from-this-server NEW_DIR`"
+         current log back, or accept the loss with `falconer recover --data-dir {} \
+         --log-dir {} --from-this-server NEW_DIR`",
+        quote(.directory),
+        quote(.log_dir)
     )]
     StaleLog {
         directory: String,

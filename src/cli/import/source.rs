@@ -113,7 +113,7 @@ impl ImportSource {
         format!(
             "{} contains no transaction log. If ZooKeeper has a dataLogDir, pass --from {},LOGDIR",
             self.name,
-            self.data_dir.display()
+            falconer_wire::shell::quote(self.data_dir.display())
         )
     }
 

@@ -135,7 +135,7 @@ pub(super) fn find<'n>(
 impl CountingNode<'_> {
     /// Returns the value of `--counter` that keeps the visible counter, quoted for a shell.
     fn counter_argument(&self) -> String {
-        let path = shlex::try_quote(self.path).expect("a valid path has no NUL");
+        let path = falconer_wire::shell::quote(self.path);
         format!("{path}={}", self.visible)
     }
 }

@@ -350,7 +350,8 @@ fn falconer_servers(addresses: &[String]) -> Vec<ServerStatus> {
 }
 
 pub(super) fn status_command(addresses: &[String]) -> String {
-    format!("`falconer status --server {}`", addresses.join(","))
+    let quoted: Vec<String> = addresses.iter().map(falconer_wire::shell::quote).collect();
+    format!("`falconer status --server {}`", quoted.join(","))
 }
 
 fn describe_error(error: io::Error) -> String {
