@@ -54,8 +54,8 @@ pub use os::sys::{
 pub use os::topology::CpuTopology;
 pub use peer::{driver as peers, links};
 pub use probe::{EPOLL_COST, ProbeError, probe};
-pub use start::{ServeOptions, serve};
+pub use start::{Endpoints, ServeOptions, serve};
 pub use {
     lifecycle::restart_with, os::sys::is_open_elsewhere, preload::PreparedData,
-    start::prepare_process,
+    start::prepare_process, start::signals::handle_signals,
 };

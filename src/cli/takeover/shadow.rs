@@ -13,7 +13,9 @@ use super::{TakeoverFailure, failed, load};
 use crate::Exit;
 use clap::Args;
 use falconer_config::{ConfigSources, SettingFlag, Settings};
-use falconer_runtime::{ServeOptions, logging, prepare_process, restart_with, serve};
+use falconer_runtime::{
+    ServeOptions, handle_signals, logging, prepare_process, restart_with, serve,
+};
 use std::cell::Cell;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -54,6 +56,7 @@ impl ShadowArgs {
             tracing::warn!("{warning}");
         }
         prepare_process();
+        handle_signals().map_err(failed)?;
         let store = ShadowStore::open(&config);
         let is_sealed = store
             .as_ref()
@@ -171,7 +174,7 @@ impl ShadowArgs {
             handler.on_slow_start();
         }
         let follower = Cell::new(follower.flatten());
-        let on_serving = || {
+        let on_serving = |_| {
             if is_prepared {
                 handler.on_serving();
                 let follower = follower.take();

@@ -13,24 +13,42 @@ use std::thread::{self, Thread};
 
 /// The state that the thread `signals` acts on.
 pub(super) struct SignalHandler {
-    milestones: mpsc::Sender<LifecycleEvent>,
+    /// Unset while the process is a takeover's shadow.
+    milestones: OnceLock<mpsc::Sender<LifecycleEvent>>,
     certificates: OnceLock<Thread>,
     stage: Mutex<Stage>,
 }
 
 enum Stage {
-    /// The server has no clients or peers, and a start can be interrupted at any point.
+    /// The server has acknowledged nothing, and a start can be interrupted at any point.
     Loading,
     Running,
     Stopping,
 }
 
+/// Handles signals in a process that will become a server later.
+pub fn handle_signals() -> io::Result<()> {
+    SignalHandler::of_process().map(drop)
+}
+
 impl SignalHandler {
-    /// Starts the thread. A reload that is requested during the start waits in `milestones`.
+    /// Starts the thread unless it runs. A reload that is requested during the start waits in
+    /// `milestones`.
     pub(super) fn start(milestones: mpsc::Sender<LifecycleEvent>) -> io::Result<Arc<Self>> {
+        let handler = Self::of_process()?;
+        handler.milestones.get_or_init(|| milestones);
+        Ok(handler)
+    }
+
+    fn of_process() -> io::Result<Arc<Self>> {
+        static HANDLER: OnceLock<Arc<SignalHandler>> = OnceLock::new();
+        if let Some(handler) = HANDLER.get() {
+            return Ok(handler.clone());
+        }
+
         let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP, SIGQUIT])?;
         let handler = Arc::new(SignalHandler {
-            milestones,
+            milestones: OnceLock::new(),
             certificates: OnceLock::new(),
             stage: Mutex::new(Stage::Loading),
         });
@@ -50,7 +68,7 @@ impl SignalHandler {
             }
         };
         thread::Builder::new().name("signals".into()).spawn(run)?;
-        Ok(handler)
+        Ok(HANDLER.get_or_init(|| handler).clone())
     }
 
     /// Makes SIGHUP wake this thread to check for changed files.
@@ -74,7 +92,7 @@ impl SignalHandler {
         let mut stage = self.stage.lock().expect("lock is not poisoned");
         match std::mem::replace(&mut *stage, Stage::Stopping) {
             Stage::Loading => {
-                logging::announce("stopping before the data is loaded");
+                logging::announce("stopping before the server has started");
                 std::process::exit(0)
             }
             Stage::Running => self.send(LifecycleEvent::Stopping),
@@ -83,7 +101,9 @@ impl SignalHandler {
     }
 
     fn send(&self, event: LifecycleEvent) {
-        // This fails only if the process is already exiting.
-        let _ = self.milestones.send(event);
+        if let Some(milestones) = self.milestones.get() {
+            // This fails only if the process is already exiting.
+            let _ = milestones.send(event);
+        }
     }
 }

@@ -4,6 +4,7 @@ import contextlib
 import fcntl
 import os
 import signal
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -12,8 +13,14 @@ import pytest
 import servers
 from directories import read, until, wait_for_service, write
 from namespaces import unshare
+from takeover import Takeover
 
 pytestmark = pytest.mark.falconer_only("about Falconer's start")
+
+
+def is_listening(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 @contextlib.contextmanager
@@ -57,6 +64,19 @@ def test_sighup_and_sigquit_end_no_server(make_server):
     ask_for_thread_dump(2)
     assert read(server) == names
     assert server.terminate()[0] == 0
+
+
+def test_the_shadow_of_a_takeover_handles_signals_too(after_servers):
+    takeover = Takeover()
+    after_servers.callback(takeover.remove)
+    old, shadow = takeover.old.servers[0], takeover.new.servers[0]
+    old.write_config(old.settings)
+    shadow.spawn()
+    until(shadow.log, lambda: is_listening(shadow.port))
+
+    shadow.child.send_signal(signal.SIGQUIT)
+    until(shadow.log, lambda: "ignoring SIGQUIT" in shadow.log())
+    assert shadow.terminate()[0] == 0
 
 
 @pytest.mark.needs("namespaces")

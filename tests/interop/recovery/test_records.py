@@ -49,8 +49,9 @@ def change(crew, **arguments):
 
 
 def grow_to_three(crew):
-    crew.add(2)
-    crew.add(3)
+    # A server cannot vote before it serves, and these two must later elect a leader by themselves.
+    wait_for_service(crew.add(2))
+    wait_for_service(crew.add(3))
     change(crew, joining=crew.spec(2, 3))
 
 

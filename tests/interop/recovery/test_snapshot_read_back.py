@@ -24,6 +24,6 @@ def test_a_snapshot_is_read_back_from_the_device(make_server):
     before = device_read_bytes(server)
     for write in [client.set_async("/", b"") for _ in range(1100)]:
         write.get()
-    until(lambda: superblock(server), lambda: re.search(r"^snapshot +.*0x", superblock(server), re.MULTILINE))
+    until(lambda: superblock(server), lambda: re.search(r"^snapshot +snapshot", superblock(server), re.MULTILINE))
     end(client)
     assert device_read_bytes(server) - before >= 5_000_000

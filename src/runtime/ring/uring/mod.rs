@@ -121,7 +121,8 @@ impl Uring {
     pub(crate) fn can_lock(bytes: u64) -> bool {
         // The kernel counts a buffer each time that it is registered, so a small one is enough.
         const BUFFER_BYTES: usize = 64 << 10;
-        let buffer = vec![0; BUFFER_BYTES];
+        // On the heap it could lie in a huge page, which would count in full.
+        let buffer = [0; BUFFER_BYTES];
         let buffers = vec![vectored::vector(&buffer); bytes as usize / BUFFER_BYTES];
 
         let locked = IoUring::new(1).and_then(|uring| {
