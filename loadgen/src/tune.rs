@@ -373,8 +373,8 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
     let mut invalid_runs = 0;
     let mut starved_runs = 0;
     let mut doubts = DoubtCounts::default();
-    // The first rating, which is the baseline's. Later searches start near it, and give up far below
-    // it.
+    // The first rating, which is the baseline's. Later searches start near it, and give up far
+    // below it.
     let mut reference: Option<f64> = None;
     let mut measure = |settings: &Settings, rating: Rating| {
         let server = bench.start(&on_baseline(settings))?;

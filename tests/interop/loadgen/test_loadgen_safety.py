@@ -48,5 +48,6 @@ def test_a_label_stays_in_its_cell(server):
 
 @pytest.mark.parametrize("words", ["merge /dev/zero /dev/zero", "worker"])
 def test_endless_input_is_refused(words):
-    done = subprocess.run(["sh", "-c", f"ulimit -v 2000000; exec {LOADGEN} {words} </dev/zero"], capture_output=True, text=True, check=False)
+    script = f"ulimit -v 2000000; exec {LOADGEN} {words} </dev/zero"
+    done = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=False)
     assert done.returncode == 2 and "longer than the limit" in done.stdout + done.stderr

@@ -39,7 +39,8 @@ def test_scale_compares_a_file_with_the_default(local, profile):
 def test_a_bad_profile_is_rejected_before_any_run(local, profile, tmp_path, command):
     words = [*command.split(), "--profile", profile, *local]
     assert "expected a TOML file or one of default" in loadgen(*words, status=2)
-    for text, message in {"[threads": "line 1", "threads.nonsense = 1": "unknown key", "data.log_dir = 'log'": "remove data.log_dir"}.items():
+    mistakes = {"[threads": "line 1", "threads.nonsense = 1": "unknown key", "data.log_dir = 'log'": "remove data.log_dir"}
+    for text, message in mistakes.items():
         profile.write_text(text)
         assert message in loadgen(*words, status=2)
     assert list(tmp_path.iterdir()) == [profile]
