@@ -36,10 +36,12 @@ def _string(text):
 class Client:
     """One session, one request at a time. Every wait is bounded by `timeout_s`."""
 
-    def __init__(self, port, timeout_s=PROBE_TIMEOUT_S, session_timeout_ms=10000):
+    def __init__(self, port, timeout_s=PROBE_TIMEOUT_S, session_timeout_ms=10000, tls=None):
         self.sock = socket.create_connection(("127.0.0.1", port), timeout=timeout_s)
         self.sock.settimeout(timeout_s)
         self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if tls:
+            self.sock = tls.wrap_socket(self.sock, server_hostname="127.0.0.1")
         self._send(struct.pack(">iqiqi16s?", 0, 0, session_timeout_ms, 0, 16, b"", False))
         reply = self._frame()
         if struct.unpack(">q", reply[8:16])[0] == 0:

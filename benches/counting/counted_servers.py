@@ -10,6 +10,7 @@ from typing import Any
 
 import callgrind
 import servers
+from setups import Deployment, Setup
 
 # Instructions by function.
 Profile = collections.Counter[str]
@@ -17,6 +18,7 @@ Profile = collections.Counter[str]
 # Callgrind would count each byte that a `rep` instruction moves.
 NO_REP_INSTRUCTIONS = "glibc.cpu.x86_rep_movsb_threshold=0x10000000:glibc.cpu.x86_rep_stosb_threshold=0x10000000"
 SETTINGS = '[threads]\nruntime = "epoll"\npinning = "none"\npipeline = "shared"\n'
+NO_SCRUBS = "[data]\nscrub_interval_ms = 0\n"
 EVENT_LOOP = "event_loop::"
 NAME_NOISE = re.compile(r"::h[0-9a-f]{16}|'\d+$|\.llvm\.\d+|falconer_\w+::")
 
@@ -38,12 +40,13 @@ def read_profile(dump: pathlib.Path) -> Profile:
 class CountedServers(contextlib.ExitStack):
     """One server or an ensemble, with one shard each and with their data in memory."""
 
-    def __init__(self, binary: pathlib.Path, count: int) -> None:
+    def __init__(self, binary: pathlib.Path, count: int, setup: Setup) -> None:
         super().__init__()
         directory = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm")))
-        (directory / "settings.toml").write_text(SETTINGS)
+        (directory / "settings.toml").write_text(SETTINGS + (NO_SCRUBS if setup.counts_all_threads else ""))
         arguments = ["--profile", str(directory / "settings.toml"), "--shards", "1"]
-        more_settings = "admin.enableServer=false\n"
+        self.deployment = Deployment(setup, binary, directory)
+        more_settings = self.deployment.settings()
 
         if count == 1:
             self.service: Any = servers.Falconer(directory / "server", binary, arguments, settings=more_settings)
@@ -71,14 +74,14 @@ class CountedServers(contextlib.ExitStack):
             callgrind.control(member, "zero")
 
     def take_counts(self) -> Profile:
-        """Returns the sum over the event loops since `reset_counts`."""
+        """Returns the sum over the event loops, or over all threads if the setup needs that, since `reset_counts`."""
         total: Profile = collections.Counter()
         for member in self.members:
             callgrind.control(member, "dump")
             for dump in member.directory.glob("counts.*"):
                 profile = read_profile(dump)
                 dump.unlink()
-                if any(EVENT_LOOP in function for function in profile):
+                if self.deployment.setup.counts_all_threads or any(EVENT_LOOP in function for function in profile):
                     total += profile
 
         if not total:

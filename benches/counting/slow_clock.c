@@ -2,6 +2,7 @@
 // that timers fire as rarely per request as in production.
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <limits.h>
 #include <linux/futex.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -37,7 +38,9 @@ long syscall(long number, ...) {
 
     struct timespec deadline;
     if (number == SYS_futex && (words[1] & FUTEX_CMD_MASK) == FUTEX_WAIT_BITSET && words[3] != 0) {
-        deadline = scaled(*(struct timespec *)words[3], SLOWDOWN, 1);
+        deadline = *(struct timespec *)words[3];
+        // A deadline that is years away would overflow.
+        if (deadline.tv_sec < LONG_MAX / NS_PER_S / SLOWDOWN) deadline = scaled(deadline, SLOWDOWN, 1);
         words[3] = (long)&deadline;
     }
     return real(number, words[0], words[1], words[2], words[3], words[4], words[5]);
