@@ -20,6 +20,7 @@ use falconer_runtime::hash_seed;
 use falconer_runtime::logging::{Escaped, stderr_line};
 use falconer_runtime::os::files::FileDisk;
 use falconer_wire::members::Members;
+use falconer_wire::shell::quote;
 use falconer_wire::zxid::Zxid;
 use falconer_zookeeper::{TreeSummary, VERSION_DIR, ZkRequirements, snapshot_name, write_snapshot};
 use std::collections::BTreeSet;
@@ -91,7 +92,8 @@ impl ExportSource {
             {
                 format!(
                     "{log} contains no transaction log. If the server has a dataLogDir \
-                     (data.log_dir), pass --from {data},LOGDIR"
+                     (data.log_dir), pass --from {},LOGDIR",
+                    quote(data)
                 )
             }
             error => error.to_string(),
@@ -107,6 +109,12 @@ impl ExportSource {
             disk,
             found,
         })
+    }
+
+    /// Returns whether the log has everything that its server has acknowledged. A disk that has not
+    /// been admitted yet may be the replacement of one that had more.
+    fn speaks_for_server(&self) -> bool {
+        self.found.superblock.member && !self.found.is_empty()
     }
 }
 
@@ -135,6 +143,12 @@ impl Export {
             .iter()
             .max_by_key(|source| source.found.tail.zxid)
             .expect("there is at least one source");
+        if best.found.is_empty() {
+            return Err(format!(
+                "{} contains no transactions: pass the other servers' directories to --from",
+                best.name
+            ));
+        }
         self.to.iter().try_for_each(|dir| ensure_no_data(dir))?;
         ensure_distinct(&self.to)?;
         let state = load_state(
@@ -173,10 +187,13 @@ impl Export {
     fn check_for_losses(&self, sources: &[ExportSource], state: &TreeView) -> Result<(), String> {
         let mut problems = Vec::new();
         if let Some(unread) = unread_quorum(sources, state) {
-            let problem = format!(
+            let mut problem = format!(
                 "acknowledged writes may be missing, because the data of these voters was not \
                  read: {unread}"
             );
+            if !sources.iter().all(ExportSource::speaks_for_server) {
+                problem += ". A directory that started empty and has not caught up does not count";
+            }
             if self.accept_minority {
                 stderr_line!("warning: {problem}");
             } else {
@@ -244,10 +261,9 @@ impl Export {
 /// Lists the voters that were not read, if they could have acknowledged writes by themselves.
 fn unread_quorum(sources: &[ExportSource], state: &TreeView) -> Option<String> {
     let members = Members::parse(state.members()?).ok()?;
-    // An empty directory says nothing about what its server has acknowledged.
     let is_read = |server: u16| {
         sources.iter().any(|source| {
-            source.found.superblock.server == u64::from(server) && !source.found.is_empty()
+            source.found.superblock.server == u64::from(server) && source.speaks_for_server()
         })
     };
     let ensemble = Ensemble::from(&members);
@@ -283,7 +299,9 @@ fn ensure_no_data(dir: &Path) -> Result<(), String> {
     if fs::read_dir(&inner).is_ok_and(|mut entries| entries.next().is_some()) {
         let inner = inner.display();
         return Err(format!(
-            "{inner} contains older ZooKeeper data; move it away first: mv {inner} {inner}.old"
+            "{inner} contains older ZooKeeper data; move it away first: mv {} {}",
+            quote(&inner),
+            quote(format!("{inner}.old"))
         ));
     }
     Ok(())

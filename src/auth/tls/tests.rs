@@ -362,7 +362,7 @@ fn a_pinned_certificate_authenticates_its_holder() {
 #[test]
 fn every_store_format_yields_the_same_certificate() {
     let server = store(file!("server.pem")).certificates[0].clone();
-    let stores: [(&str, &[u8]); 7] = [
+    let stores: [(&str, &[u8]); 8] = [
         ("server.pem", file!("server.pem")),
         ("server-encrypted.pem", file!("server-encrypted.pem")),
         (

@@ -24,8 +24,9 @@ impl OldVoters {
     /// Explains why the servers that were not read may have further writes, if they may. `best` is
     /// the source to be imported.
     pub(super) fn doubt(&self, sources: &[ImportSource], best: &ImportSource) -> Option<String> {
-        // An ensemble's epochs start at 1.
-        if self.stated.is_none() && sources.iter().all(|source| source.epoch() == 0) {
+        // An ensemble's epochs start at 1, but a member that has never had a leader is still at 0.
+        let is_standalone = |source: &ImportSource| source.epoch() == 0 && !source.is_of_ensemble();
+        if self.stated.is_none() && sources.iter().all(is_standalone) {
             return None;
         }
         let lists = || self.in_data.iter().chain(&self.configured);

@@ -67,6 +67,27 @@ def test_an_export_from_a_minority_is_refused_until_accepted(tmp_path):
         ensemble.remove()
 
 
+def test_a_replaced_disk_stands_for_no_voter(tmp_path):
+    ensemble = servers.Ensemble(3, servers.QUICK)
+    try:
+        wire.open_session(ensemble.start().servers[0].port).create("/node")
+        for server in ensemble.servers:
+            server.kill()
+        first, replaced, _ = ensemble.servers
+        shutil.rmtree(replaced.data_dir)
+        replaced.data_dir.mkdir()
+        (replaced.data_dir / "myid").write_text("2\n")
+        replaced.spawn()
+        wire.eventually(lambda: "still no leader" in replaced.log(), describe=replaced.log)
+        replaced.terminate()
+
+        for sources, cause in ([replaced], "contains no transactions"), ([first, replaced], "different ensembles"):
+            done = falconer("export", "--from", *(server.data_dir for server in sources), "--to", tmp_path)
+            assert done.returncode == 1 and cause in done.stderr and not list(tmp_path.iterdir()), done.stdout + done.stderr
+    finally:
+        ensemble.remove()
+
+
 @pytest.fixture
 def with_unusual_nodes(make_server):
     """A stopped server with a TTL node and a node of 3 MB."""
@@ -123,9 +144,11 @@ def test_an_old_copy_in_place_of_a_moved_directory_is_refused(make_server, tmp_p
     shutil.copytree(server.data_dir, server.home / "copy")
     wire.open_session(server.start().port).create("/after")
     server.data_dir.rename(server.home / "moved")
+    wire.eventually(lambda: "no longer leads to the directory in use" in server.log(), describe=server.log)
     server.terminate()
     (server.home / "copy").rename(server.data_dir)
 
     done = falconer("export", "--from", server.data_dir, "--to", tmp_path)
     assert done.returncode == 1 and "lacks acknowledged writes" in done.stderr, done.stderr
+    assert server.spawn().wait() == 3, server.log()
     assert falconer("export", "--from", server.home / "moved", "--to", tmp_path).returncode == 0

@@ -53,6 +53,12 @@ def test_the_configuration_tells_the_number_of_voters(tmp_path):
     falconer("import", config, "--from", first, member(tmp_path, "third", 3))
 
 
+def test_a_member_that_never_had_a_leader_is_a_minority(tmp_path):
+    first = member(tmp_path, "first", 1)
+    (first / "version-2" / "currentEpoch").write_text("0")
+    assert "only 1 of 3 voters" in refusal(zoo_cfg(tmp_path, voters=3), "--from", first)
+
+
 def test_stating_the_voters_waives_no_other_doubt(tmp_path):
     config, first = zoo_cfg(tmp_path, voters=3), member(tmp_path, "first", 1)
     assert "only 1 of 5 voters" in refusal(config, "--from", first, "--voters", 5)

@@ -25,6 +25,7 @@ pytestmark = [
 ]
 ONE_NEW_SERVER = {"new_voters": 1, "new": {**NEW, "standaloneEnabled": "false"}}
 PATH = "/ä-漢"
+TLS = servers.ROOT / "tests" / "tls"
 
 
 def write(target, name):
@@ -74,6 +75,14 @@ def export_back(takeover):
     falconer("export", "--from", *sources, "--to", *targets)
 
 
+def assert_new_servers_are_not_published(takeover):
+    for server in takeover.old.servers:
+        client = kazoo_client(server, timeout_s=20)
+        published = client.get("/zookeeper/config")[0].decode()
+        end(client)
+        assert not any(f":{new.port}" in published for new in takeover.new.servers), published
+
+
 def use_other_file_formats(takeover):
     for server in takeover.old.servers:
         server.settings |= {
@@ -101,8 +110,30 @@ def use_other_peer_links(takeover):
         server.settings |= {
             "multiAddress.reachabilityCheckEnabled": "false",
             "learner.asyncSending": "true",
+            "learner.closeSocketAsync": "true",
+            "leader.closeSocketAsync": "true",
+            "leader.maxConcurrentSnapSyncs": 1,
+            "forward_learner_requests_to_commit_processor_disabled": "true",
             "follower.skipLearnerRequestToNextProcessor": "true",
             "serverCnxnFactory": "org.apache.zookeeper.server.NettyServerCnxnFactory",
+        }
+
+
+def use_optional_tls_and_sasl(takeover):
+    jaas = takeover.old.home / "jaas.conf"
+    module = "org.apache.zookeeper.server.auth.DigestLoginModule required"
+    jaas.write_text(f'QuorumServer {{ {module} user_zk="pw"; }};\nQuorumLearner {{ {module} username="zk" password="pw"; }};\n')
+    for server in takeover.old.servers:
+        server.java_options.append(f"-Djava.security.auth.login.config={jaas}")
+        server.settings |= {
+            "sslQuorum": "true",
+            "portUnification": "true",
+            "ssl.quorum.keyStore.location": TLS / "server.jks",
+            "ssl.quorum.keyStore.password": "changeit",
+            "ssl.quorum.trustStore.location": TLS / "trust.jks",
+            "ssl.quorum.trustStore.password": "changeit",
+            "quorum.auth.enableSasl": "true",
+            "quorum.auth.learnerRequireSasl": "true",
         }
 
 
@@ -115,7 +146,9 @@ def use_a_dynamic_file(takeover):
         server.config = server.write_config(server.settings)
 
 
-@pytest.mark.parametrize("configure", [use_other_file_formats, use_other_charsets, use_other_peer_links, use_a_dynamic_file])
+@pytest.mark.parametrize(
+    "configure", [use_other_file_formats, use_other_charsets, use_other_peer_links, use_optional_tls_and_sasl, use_a_dynamic_file]
+)
 def test_takeover_import_and_export_keep_every_write(make_server, configure):
     with ensembles(voters=2, **ONE_NEW_SERVER) as takeover:
         configure(takeover)
@@ -137,6 +170,28 @@ def test_takeover_import_and_export_keep_every_write(make_server, configure):
 
         export_back(takeover)
         assert read(takeover.old.start()) == {"old", "proxied", "new"}
+        assert_new_servers_are_not_published(takeover)
+
+
+def test_an_observer_that_follows_a_follower_is_stopped_and_is_no_voter(tmp_path):
+    with ensembles(**ONE_NEW_SERVER) as takeover:
+        *voters, observer = takeover.old.servers
+        edit_server_lines(takeover.old, lambda number, line: line.replace(";", ":observer;") if number == 3 else line)
+        # Only the follower listens on this port.
+        port = servers.free_port()
+        for server in takeover.old.servers:
+            server.settings["observerMasterPort"] = port
+        observer.settings |= {"peerType": "observer", "syncEnabled": "false"}
+        spawn_old(takeover)
+        wire.eventually(lambda: servers.mode(observer) == "observer", 120, 0.2, takeover.old.logs)
+        start_shadows(takeover)
+        write(observer, "observed")
+        switch(takeover, "--stop", takeover.kill_command())
+        assert read(takeover.new) == {"observed"} and observer.wait() == -signal.SIGKILL
+
+        command = ["import", "--data-dir", tmp_path, "--voters", 2, "--from", voters[0].data_dir]
+        assert b"only 1 of 2 voters" in falconer(*command, observer.data_dir, code=1).stderr
+        falconer(*command, voters[1].data_dir)
 
 
 @pytest.mark.parametrize(
@@ -313,10 +368,7 @@ def test_curator_survives_a_leader_failure_after_the_way_back():
         write(takeover.new, "new")
         export_back(takeover)
         leader = takeover.old.start().leader()
-        client = kazoo_client(leader)
-        published = client.get("/zookeeper/config")[0].decode()
-        end(client)
-        assert not any(str(server.port) in published for server in takeover.new.servers), published
+        assert_new_servers_are_not_published(takeover)
 
         # The leader is listed so often that the client almost always reads the membership there.
         with curator(",".join([leader.hosts] * 30 + [takeover.old.hosts])) as session:
