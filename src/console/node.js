@@ -1,6 +1,6 @@
 // One node in words: its data as text, JSON or bytes, what Stat and the access control list mean, who watches it.
 
-import { ask, bytes, count, explain, h, missing, question, renew, span } from "./app.js";
+import { ask, bytes, clock, count, explain, h, missing, question, renew } from "./app.js";
 import { indentJson } from "./text.js";
 
 export const PERMISSIONS = [
@@ -39,7 +39,8 @@ function size(node) {
   const add = async () => {
     text.replaceChildren("Descendant data size: …");
     try {
-      text.replaceChildren(`Descendant data size: ${bytes((await ask(question("size", { path: node.path }))).bytes_below)}`);
+      const { bytes_below } = await ask(question("size", { path: node.path }));
+      text.replaceChildren(`Descendant data size: ${bytes(bytes_below)} at ${clock(Date.now())}`);
     } catch (error) {
       text.replaceChildren(explain(error));
     }
@@ -51,8 +52,8 @@ function size(node) {
 
 function facts(node) {
   const { stat, nodes_below, zxids } = node;
-  const ago = (ms) => (ms > 0 ? `${span(Date.now() - ms)} ago` : "at initialization");
-  const when = (ms) => (ms > 0 ? new Date(ms).toLocaleString() : "");
+  // An age would go stale, because the page is redrawn only when the node changes.
+  const when = (ms) => (ms > 0 ? `on ${new Date(ms).toLocaleString()}` : "at initialization");
   const owner = stat.ephemeral_owner;
   const kinds = {
     persistent: "Persistent",
@@ -62,9 +63,9 @@ function facts(node) {
   };
   return [
     h("li", {}, kinds[node.kind]),
-    h("li", { title: when(stat.ctime) }, `Created ${ago(stat.ctime)}, zxid ${zxids.czxid}`),
+    h("li", {}, `Created ${when(stat.ctime)}, zxid ${zxids.czxid}`),
     stat.version
-      ? h("li", { title: when(stat.mtime) }, `Data changed ${count(stat.version)} ${stat.version === 1 ? "time" : "times"}, last ${ago(stat.mtime)}, zxid ${zxids.mzxid}`)
+      ? h("li", {}, `Data changed ${count(stat.version)} ${stat.version === 1 ? "time" : "times"}, last ${when(stat.mtime)}, zxid ${zxids.mzxid}`)
       : h("li", {}, "Data never modified"),
     h("li", {}, stat.num_children ? `${count(stat.num_children)} ${stat.num_children === 1 ? "child" : "children"}, ${count(nodes_below)} ${nodes_below === 1 ? "descendant" : "descendants"}` : "No children"),
     nodes_below ? size(node) : null,

@@ -99,10 +99,8 @@ impl FindingList {
         let behind_txns_max = LAG_WARNING_TXNS.max(writes_per_s as u64);
 
         for learner in leader.iter().flat_map(|status| &status.learners) {
-            let name = servers
-                .iter()
-                .find(|seen| seen.id == learner.id)
-                .map_or(format!("server {}", learner.id), SurveyedServer::name);
+            let seen = servers.iter().find(|seen| seen.id == learner.id);
+            let name = seen.map_or(format!("server {}", learner.id), SurveyedServer::name);
             if learner.is_voter && !learner.counts {
                 let what = format!("{name} is following but cannot vote: it has lost its data.");
                 self.add(
@@ -110,6 +108,10 @@ impl FindingList {
                     what,
                     "Until it is readmitted as a voter, the ensemble tolerates one failure fewer.",
                 );
+            }
+            // The leader cannot tell a frozen follower from one that is catching up.
+            if seen.is_some_and(|seen| seen.status.is_none() && !seen.is_unknown()) {
+                continue;
             }
             if learner.is_voter && !learner.synced {
                 let what = format!(

@@ -73,6 +73,20 @@ def test_the_overview_of_a_dead_server_is_unknown_and_links_to_the_others(browse
         see(browser, "2 of 3 servers")
 
 
+def test_another_frozen_server_leaves_the_state_known(browser, three):
+    leader, _, follower = sorted(three, key=lambda server: servers.mode(server) != "leader")
+    visit(browser, leader, "")
+    see(browser, "Healthy: 3 servers")
+    follower.child.send_signal(signal.SIGSTOP)
+    see(browser, "2 of 3 servers")
+    assert "catching up" not in find(browser, ".findings").text
+    shoot(browser, "overview-peer-frozen")
+    for page in "Sessions", "Tree":
+        click(browser, page)
+        see(browser, "is not included")
+        wire.eventually(lambda: not find(browser, "#lost").is_displayed())
+
+
 def test_consoles_on_other_hosts_are_named_as_they_can_be_reached(browser, console):
     script = """const [servers, done] = arguments;
         import("./console/outage.js").then(({ rememberConsoles, showOutage }) => {
@@ -196,6 +210,8 @@ def test_the_holder_of_a_lock_comes_first(browser, console):
     assert browser.execute_script("""const link = document.querySelector(".browser .children a");
         const end = link.lastChild;
         return end.textContent.endsWith("0000000000") && end.getBoundingClientRect().right <= link.getBoundingClientRect().right""")
+    see(browser, "Descendant data size: 0 B at ")
+    assert " ago" not in find(browser, ".details").text, "an age is not kept up to date"
     shoot(browser, "lock")
 
 
