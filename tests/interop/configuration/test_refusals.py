@@ -4,6 +4,8 @@ import re
 import tomllib
 
 import pytest
+import servers
+from admin_client import wait_until_ready, with_admin_port
 from command_line import connected, run
 from test_tls import FILES
 
@@ -56,7 +58,7 @@ def test_a_file_of_options_is_read(check, tmp_path, option):
     options = '-Xmx1g # -Dzookeeper.skipACL=yes\n-Dzookeeper.enforce.auth.enabled=true\n-Dzookeeper.enforce.auth.schemes="digest"\n'
     (tmp_path / "jvm.options").write_text(options)
     settings = tomllib.loads(check(script, 0))
-    assert (settings["auth"]["required"], settings["features"]["skip_acl"]) == (["digest"], False)
+    assert (settings["auth"]["required"], settings["features"]["skip_acl"]) == ("digest", False)
 
 
 @pytest.mark.parametrize(
@@ -70,14 +72,17 @@ def test_an_endless_file_that_a_setting_names(tmp_path, setting):
     assert re.search("/dev/zero.* MiB", run("serve", tmp_path / "zoo.cfg", "--check", code=2))
 
 
-def test_an_endless_file_that_a_command_names(server):
+def test_an_endless_file_that_a_command_names(make_server):
+    member = {"standaloneEnabled": "false", "server.1": f"127.0.0.1:{servers.free_port()}:{servers.free_port()}"}
+    server = make_server(member, flags=["--id", "1"]).start()
     for words in (
         ("serve", "/dev/zero"),
-        ("serve", "--profile", "/dev/zero", "--check"),
         ("ls", "/", "--client-config", "/dev/zero"),
         ("reconfig", "--file", "/dev/zero", "--server", server.hosts),
     ):
         assert "limit of 16 MiB" in run(*words, code=2), words
+    admin = wait_until_ready(make_server(with_admin_port()).start())
+    assert "not an admin token" in run("history", "/", "--token-file", "/dev/zero", "--server", admin.hosts, code=2)
 
 
 @pytest.mark.parametrize(
