@@ -116,7 +116,7 @@ def test_large_trees_need_little_memory(make_server, tmp_path):
         paths = ["/", *parents, *(f"{parent}/node-{number}" for parent in parents for number in range(999))]
         dump = "".join(json.dumps({"path": path, "data": "x" * 100}) + "\n" for path in paths)
         peaks["load"].append(peak_bytes("load", f"/tree{nodes}", *target, stdin=dump.encode()))
-        falconer("backup", tmp_path / str(nodes), *target)
+        falconer("backup", tmp_path / str(nodes), "--server", server.hosts)
         peaks["cp"].append(peak_bytes("cp", "-r", f"/tree{nodes}", f"/copy{nodes}", *target))
         falconer("set", f"/tree{nodes}/parent-0", "changed", *target)
         peaks["restore"].append(peak_bytes("restore", tmp_path / str(nodes), "--path", f"/tree{nodes}", "--yes", *target))
