@@ -1,10 +1,10 @@
 //! A full backup: a snapshot in Falconer's or ZooKeeper's format, from which changes can be
 //! replayed.
 
-use super::format::FileFormat;
 use super::moment::now_ms;
 use super::{damaged, file_error};
 use crate::error::CliError;
+use crate::storage::format::FileFormat;
 use falconer_core::log::snapshot::{self, SnapshotFileError};
 use falconer_core::tree::TreeState;
 use falconer_core::tree::snapshot::SnapshotLoader;

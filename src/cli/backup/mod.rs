@@ -15,7 +15,6 @@ mod discovery;
 mod endpoint;
 mod follow;
 mod forks;
-mod format;
 mod held_dir;
 mod history;
 mod http_client;
@@ -38,7 +37,6 @@ mod verify;
 
 pub(crate) use admin_port::{AdminPort, startup_progress};
 pub(crate) use destination::write_request_bytes;
-pub(crate) use format::FileFormat;
 pub(crate) use history::{Diff, HistoryCommand};
 pub(crate) use http_client::HttpClient;
 pub(crate) use inspect::Inspect;

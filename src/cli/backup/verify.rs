@@ -2,11 +2,11 @@
 //! loads every snapshot and replays every change.
 
 use super::archive::{BackupArchive, NOTHING_RESTORABLE};
-use super::format::FileFormat;
 use super::later_uploads;
 use super::moment::{PointInTime, utc};
 use crate::error::CliError;
 use crate::output::{CommandOutput, OutputFormat};
+use crate::storage::format::FileFormat;
 use crate::subtree::archive::read_archive;
 use crate::terminal::progress::ByteProgress;
 use clap::Args;

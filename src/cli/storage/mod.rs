@@ -2,6 +2,7 @@
 
 pub(crate) mod batch_reader;
 pub(crate) mod epochs;
+pub(crate) mod format;
 pub(crate) mod imported;
 pub(crate) mod new_data_dir;
 pub(crate) mod private_files;

@@ -3,8 +3,8 @@
 
 use super::SubtreeEntry;
 use super::dump::{self, Completeness};
-use crate::backup::FileFormat;
 use crate::error::CliError;
+use crate::storage::format::FileFormat;
 use crate::subtree::acls::AclPool;
 use crate::subtree::archive::try_read_archive;
 use crate::subtree::walk::walk_order;
