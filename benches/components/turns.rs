@@ -5,7 +5,6 @@
 use crate::Work;
 use falconer_core::sequencer::SequencerConfig;
 use falconer_core::shard::ShardConfig;
-use falconer_core::tree::TreeState;
 use falconer_solo::{SoloClient, SoloConfig, SoloServer};
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};

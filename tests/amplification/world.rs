@@ -7,7 +7,6 @@ use falconer_core::prepare::PrepareConfig;
 use falconer_core::sequencer::SequencerConfig;
 use falconer_core::shard::ShardConfig;
 use falconer_core::shard::bounds::ShardLimits;
-use falconer_core::tree::TreeState;
 use falconer_solo::{SoloClient, SoloConfig, SoloServer};
 use falconer_wire::feed::opcode::FEED;
 use falconer_wire::jute::JuteReader;

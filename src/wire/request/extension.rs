@@ -407,7 +407,7 @@ mod tests {
                 "{op}"
             );
         }
-        for op in [499, 507, 997, 1000, 1999, 2003] {
+        for op in [499, 997, 1000, 1999, 2003] {
             assert_eq!(
                 Request::decode(op, &[0; 100]).unwrap_err(),
                 RequestDecodeError::Unimplemented,

@@ -136,6 +136,9 @@ def make_conflict(ensemble):
     kill_all(ensemble)
     remove(rolled_back.data_dir)
     (rolled_back.home / "old").rename(rolled_back.data_dir)
+    # A server recognises what `cp -a` has copied. A volume snapshot leaves no such trace.
+    for segment in rolled_back.data_dir.glob("log.*"):
+        segment.touch()
     rolled_back.spawn()
     nodes |= write(wait_for_service(absent.spawn()), "new")
     witness.spawn()
