@@ -46,7 +46,7 @@ def test_the_manuals_command_finds_exceeded_limits(make_server):
             client.create(f"{path}/child", b"data", makepath=True)
             run("setquota", path, *limit, "--server", server.hosts, FALCONER_FORCE_QUOTA="true")
     page = (servers.ROOT / "docs/operating/limit-clients.md").read_text()
-    command = re.search(r"    falconer find /zookeeper/quota.*?\n\n", page, re.DOTALL)[0]
+    command = re.search(r"falconer find /zookeeper/quota[^`]*", page)[0]
     variables = {"PATH": f"{servers.BINARY.parent}:{os.environ['PATH']}", "FALCONER_SERVER": server.hosts}
     found = subprocess.check_output(["bash", "-o", "pipefail", "-c", command], env=variables, text=True)
     assert sorted(found.splitlines()) == ["/over nodes", "/over/bytes"]

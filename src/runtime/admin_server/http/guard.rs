@@ -174,13 +174,15 @@ impl Call {
         Ok(view.acl(root.acl_id()).to_vec())
     }
 
-    /// Returns an operator's identities. The diagnostic routes accept the token and the super user
-    /// even while there is no leader.
+    /// Returns an operator's identities. The diagnostic routes, and a backup that may be stale,
+    /// accept the token and the super user even while there is no leader.
     async fn log_in(&self, credentials: Option<&str>, right: Right) -> Outcome<Vec<AuthId>> {
+        let needs_leader = match right {
+            Right::Metrics | Right::Paths | Right::Local => false,
+            _ => self.head.uri.path() != "/backup" || self.parameter("stale") != "true",
+        };
         let root = match self.root_acl().await {
-            Err(unavailable) if !matches!(right, Right::Metrics | Right::Paths | Right::Local) => {
-                return Err(unavailable);
-            }
+            Err(unavailable) if needs_leader => return Err(unavailable),
             root => root,
         };
         let Some(credentials) = credentials else {
