@@ -6,9 +6,13 @@
 
 use std::char::REPLACEMENT_CHARACTER;
 
+/// Longer credentials get no other spellings, which would count against the limit on a connection's
+/// identities.
+const SPELLED_BYTES_MAX: usize = 1024;
+
 /// Returns the spellings that differ from `credentials`.
 pub(super) fn decoded_spellings(credentials: &[u8]) -> Vec<String> {
-    if credentials.is_ascii() {
+    if credentials.is_ascii() || credentials.len() > SPELLED_BYTES_MAX {
         return Vec::new();
     }
     let latin1 = || credentials.iter().copied().map(char::from);
