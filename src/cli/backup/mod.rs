@@ -47,6 +47,7 @@ pub(crate) use verify::Verify;
 
 use crate::Exit;
 use crate::error::CliError;
+use crate::storage::file_error;
 use clap::Subcommand;
 use falconer_runtime::logging::stderr_line;
 use std::path::Path;
@@ -85,8 +86,4 @@ pub fn run(command: &BackupCommand) -> Exit {
 
 fn damaged(path: &Path, what: &dyn std::fmt::Display) -> CliError {
     CliError::Damaged(format!("{}: {what}", path.display()))
-}
-
-fn file_error(path: &Path) -> impl Fn(std::io::Error) -> CliError {
-    move |error| CliError::Failed(format!("{}: {error}", path.display()))
 }
