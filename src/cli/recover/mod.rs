@@ -13,6 +13,7 @@ use falconer_core::log::loss::describe_loss;
 use falconer_core::log::recovery::{RecoveredLog, RecoveryError};
 use falconer_core::log::salvage::{Salvage, salvage};
 use falconer_core::log::segment;
+use falconer_core::log::verdict::Flaw;
 use falconer_runtime::logging::stderr_line;
 use falconer_runtime::os::files::FileDisk;
 use falconer_wire::shell;
@@ -84,6 +85,8 @@ pub fn run(recover: &Recover) -> Exit {
     }
     if let Ok(Ok(found)) = &inspected
         && let Some(flaw) = disk.flaw_of(found)
+        // The report of a rebuild names that loss itself.
+        && (recover.show || !matches!(flaw, Flaw::StaleLog(_)))
     {
         let flaw = disk.describe_flaw(&flaw);
         absent = Some(absent.map_or(flaw.clone(), |absent| format!("{flaw}; {absent}")));
