@@ -8,6 +8,7 @@ use super::discovery::ClientPorts;
 use super::endpoint::AdminEndpoint;
 use super::http_client::{AdminCredentials, AdminRoute, HttpClient};
 use crate::access::ClientSettings;
+use crate::connection::access_to;
 use crate::error::CliError;
 use crate::terminal::typed_flags::TypedFlags;
 use crate::tls_options::{TlsOptions, host};
@@ -100,7 +101,7 @@ impl HttpArguments {
     ) -> Result<HttpClient, CliError> {
         let mut access = self.tls.access()?;
         if let Some(auth) = &self.auth {
-            access.auth = vec![auth.0.clone()];
+            access.set_auth(vec![auth.0.clone()]);
         }
         choose_credentials(typed, &mut access);
         // These commands change nothing, so `--http` may override the environment without a
@@ -136,6 +137,17 @@ impl AdminPort {
         timeout: Duration,
     ) -> Result<HttpClient, CliError> {
         let tls = access.tls_config()?;
+        // Saved passwords go to any admin port that the user names, but not to one that an
+        // arbitrary server reports.
+        let auth = match server.filter(|_| !self.is_named()) {
+            Some(server) => {
+                // The admin port takes no SASL login, so none is withheld from it.
+                let mut access = access.clone();
+                access.sasl = None;
+                access_to(server, &access).auth
+            }
+            None => access.auth.clone(),
+        };
         let ports = |list: &str| ClientPorts::new(list, tls.clone(), timeout);
         let named = |urls: &str| -> Result<Vec<AdminRoute>, CliError> {
             urls.split(',')
@@ -181,7 +193,7 @@ impl AdminPort {
                 }
             }
         };
-        HttpClient::new(routes, ports, self.credentials(&access.auth)?, timeout)
+        HttpClient::new(routes, ports, self.credentials(&auth)?, timeout)
     }
 
     /// For a command that uses only the client port: fails if the user named an admin port of

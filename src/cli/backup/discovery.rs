@@ -11,14 +11,9 @@ use crate::tls_options::host;
 use falconer_admin::status::{AdminListener, ServerStatus};
 use falconer_runtime::survey::{self, SurveyOptions};
 use rustls::ClientConfig;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Tried for release 0.1.0, which does not report its admin port.
-const DEFAULT_ADMIN_PORT: u16 = 8080;
-/// A start time is the difference of two clocks that are both rounded to milliseconds.
-const START_TOLERANCE_MS: u64 = 2;
 
 /// The value of `--server`.
 pub(super) struct ClientPorts {
@@ -34,13 +29,6 @@ pub(super) struct ClientPortStatus {
     pub address: String,
     pub status: ServerStatus,
     over_tls: bool,
-}
-
-/// A server as seen on its admin port.
-pub(super) struct AdminPortStatus {
-    pub status: ServerStatus,
-    /// Known only for release 0.1.0, where it helps to identify the process.
-    pub client_port: Option<u16>,
 }
 
 impl ClientPorts {
@@ -94,7 +82,7 @@ impl ClientPorts {
         let (status, over_tls) = match request(self.tls.clone()) {
             Ok(status) => Ok((status, self.tls.is_some())),
             // TLS may be meant for the admin port alone. `stts` carries no secret, and
-            // `admin_ports` then insists on HTTPS.
+            // `admin_port` then insists on HTTPS.
             Err(error) if self.tls.is_some() => request(None)
                 .map(|status| (status, false))
                 .map_err(|_| error),
@@ -115,11 +103,8 @@ impl ClientPorts {
         })
     }
 
-    /// Returns the endpoints at which the admin port of `server` may be, most likely first.
-    pub(super) fn admin_ports(
-        &self,
-        server: &ClientPortStatus,
-    ) -> Result<Vec<AdminEndpoint>, CliError> {
+    /// Returns the endpoint of the admin port that `server` reports.
+    pub(super) fn admin_port(&self, server: &ClientPortStatus) -> Result<AdminEndpoint, CliError> {
         let address = &server.address;
         let name = host(&server.address);
         let is_local = is_local(name);
@@ -139,25 +124,9 @@ impl ClientPorts {
             https_only,
         }) = server.status.admin
         else {
-            let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_ADMIN_PORT)).to_string();
-            let mut addresses: Vec<String> = is_local
-                .then_some(loopback)
-                .into_iter()
-                .chain([on_same_host(DEFAULT_ADMIN_PORT)])
-                .collect();
-            addresses.dedup();
-            let schemes = self
-                .tls
-                .iter()
-                .map(Some)
-                .chain(allows_plain.then_some(None));
-            return Ok(schemes
-                .flat_map(|tls| {
-                    addresses
-                        .iter()
-                        .map(move |address| AdminEndpoint::new(address.clone(), tls, name))
-                })
-                .collect());
+            return Err(CliError::Failed(format!(
+                "{address} does not report its admin port; name it with --http"
+            )));
         };
         if !enabled {
             return Err(CliError::Failed(format!(
@@ -197,11 +166,8 @@ impl ClientPorts {
         } else {
             bound.to_string()
         };
-        Ok(vec![AdminEndpoint::new(
-            target,
-            self.tls.as_ref().filter(|_| https),
-            name,
-        )])
+        let tls = self.tls.as_ref().filter(|_| https);
+        Ok(AdminEndpoint::new(target, tls, name))
     }
 }
 
@@ -214,26 +180,14 @@ fn is_local(name: &str) -> bool {
 }
 
 impl ClientPortStatus {
-    /// Returns true if `admin` is this very process. Release 0.1.0 has no instance id and is
-    /// recognised by start time and client port.
-    pub(super) fn is_same_process(&self, admin: &AdminPortStatus) -> bool {
-        let ours = &self.status;
-        let theirs = &admin.status;
-        if ours.instance_id.is_some() || theirs.instance_id.is_some() {
-            return ours.instance_id == theirs.instance_id;
-        }
-        let started_ms =
-            |status: &ServerStatus| status.now_ms.saturating_sub_unsigned(status.uptime_ms);
-        // The admin port does not report the TLS port.
-        let same_port = self.over_tls || admin.client_port == Some(survey::port_of(&self.address));
-        same_port
-            && (ours.id, &ours.membership) == (theirs.id, &theirs.membership)
-            && started_ms(ours).abs_diff(started_ms(theirs)) <= START_TOLERANCE_MS
+    /// Returns true if `admin` is the status of this very process, or of one of its peers.
+    pub(super) fn is_same_ensemble(&self, admin: &ServerStatus) -> bool {
+        is_same_process(&self.status, admin) || are_peers(&self.status, admin)
     }
+}
 
-    pub(super) fn is_same_ensemble(&self, admin: &AdminPortStatus) -> bool {
-        self.is_same_process(admin) || are_peers(&self.status, &admin.status)
-    }
+pub(super) fn is_same_process(one: &ServerStatus, other: &ServerStatus) -> bool {
+    one.instance_id.is_some() && one.instance_id == other.instance_id
 }
 
 /// Returns true for two different members of one ensemble. The cluster id alone is not enough: all
@@ -241,6 +195,7 @@ impl ClientPortStatus {
 pub(super) fn are_peers(one: &ServerStatus, other: &ServerStatus) -> bool {
     let same_cluster = match (&one.cluster_id, &other.cluster_id) {
         (Some(one), Some(other)) => one == other,
+        // A member that has just started empty has no cluster id yet.
         _ => one.leader == other.leader,
     };
     same_cluster
@@ -253,7 +208,7 @@ pub(super) fn are_peers(one: &ServerStatus, other: &ServerStatus) -> bool {
 mod tests {
     use super::*;
 
-    fn urls(server: &str, bound: &str) -> Result<Vec<String>, String> {
+    fn url(server: &str, bound: &str) -> Result<String, String> {
         let admin = AdminListener {
             enabled: true,
             address: Some(bound.parse().unwrap()),
@@ -264,32 +219,32 @@ mod tests {
             ..ServerStatus::default()
         };
         let ports = ClientPorts::new(server, None, Duration::from_secs(1)).unwrap();
-        let found = ports.admin_ports(&ClientPortStatus {
+        let found = ports.admin_port(&ClientPortStatus {
             address: server.into(),
             status,
             over_tls: false,
         });
         found
-            .map(|found| found.into_iter().map(|endpoint| endpoint.url).collect())
+            .map(|endpoint| endpoint.url)
             .map_err(|error| error.to_string())
     }
 
     #[test]
     fn wildcard_and_loopback_addresses_are_relative_to_the_server() {
         assert_eq!(
-            urls("192.0.2.7:2181", "0.0.0.0:9000").unwrap(),
-            ["http://192.0.2.7:9000"]
+            url("192.0.2.7:2181", "0.0.0.0:9000").unwrap(),
+            "http://192.0.2.7:9000"
         );
         assert_eq!(
-            urls("[2001:db8::7]:2181", "[::]:9000").unwrap(),
-            ["http://[2001:db8::7]:9000"]
+            url("[2001:db8::7]:2181", "[::]:9000").unwrap(),
+            "http://[2001:db8::7]:9000"
         );
         assert_eq!(
-            urls("127.0.0.2:2181", "127.0.0.1:9000").unwrap(),
-            ["http://127.0.0.1:9000"]
+            url("127.0.0.2:2181", "127.0.0.1:9000").unwrap(),
+            "http://127.0.0.1:9000"
         );
         assert!(
-            urls("192.0.2.7:2181", "127.0.0.1:9000")
+            url("192.0.2.7:2181", "127.0.0.1:9000")
                 .unwrap_err()
                 .contains("listens only on 127.0.0.1:9000 of that host")
         );

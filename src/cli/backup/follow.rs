@@ -145,8 +145,6 @@ struct ContinuousBackup {
     retention: Retention,
     metrics: Arc<BackupMetrics>,
     out: CommandOutput,
-    /// True once a server that cannot confirm its state has been reported.
-    has_warned: bool,
     /// Lasts while the operator's path does not lead to `dir`.
     displacement: Outage,
     /// When a snapshot last failed to reach the directory that the path leads to instead.
@@ -202,7 +200,6 @@ impl ContinuousBackup {
             retention,
             metrics,
             out,
-            has_warned: false,
             displacement: Outage::default(),
             failed_move: None,
         })
@@ -343,17 +340,10 @@ impl ContinuousBackup {
     fn poll(&mut self) -> Result<(), CliError> {
         let (local_ms, time_ms) = self.source.download(self.changes.end, |server, status| {
             let local_ms = now_ms();
-            let is_confirmed = confirm_current(server);
+            let confirmed = confirm_current(server);
             // A server without a quorum still has committed batches to offer.
             self.changes.append_from(server)?;
-            if !is_confirmed? && !std::mem::replace(&mut self.has_warned, true) {
-                stderr_line!(
-                    "{} runs a release that cannot confirm its state with a quorum: if it is cut \
-                     off, the lag is too low",
-                    server.url()
-                );
-            }
-            Ok((local_ms, status.now_ms))
+            confirmed.map(|()| (local_ms, status.now_ms))
         })?;
         self.coverage.extend_to(Observation {
             zxid: self.changes.end.zxid,

@@ -4,7 +4,7 @@
 //! their ensemble; credentials are sent only after it. A truncated response is an error, never a
 //! short file.
 
-use super::discovery::{AdminPortStatus, ClientPorts, are_peers};
+use super::discovery::{ClientPorts, are_peers, is_same_process};
 use super::endpoint::AdminEndpoint;
 use super::token::{self, LocalToken};
 use crate::error::CliError;
@@ -134,7 +134,7 @@ pub(super) struct PinnedServer {
     port: ResolvedEndpoint,
     /// For the user: the client ports, if any were named, and the admin port.
     pub address: String,
-    pub admin: AdminPortStatus,
+    pub status: ServerStatus,
 }
 
 impl HttpClient {
@@ -250,8 +250,7 @@ impl HttpClient {
             match (self.describe(route), &pinned) {
                 (Ok(next), None) => pinned = Some(next),
                 (Ok(next), Some(first))
-                    if next.is_same_server(first)
-                        || are_peers(&first.admin.status, &next.admin.status) => {}
+                    if next.is_same_server(first) || are_peers(&first.status, &next.status) => {}
                 (Ok(next), Some(first)) => {
                     return Err(conflict(&first.port.endpoint.url, &next.port.endpoint.url));
                 }
@@ -269,7 +268,7 @@ impl HttpClient {
         });
         match servers
             .filter(|server| server.status.serving)
-            .find(|server| !server.is_same_ensemble(&pinned.admin))
+            .find(|server| !server.is_same_ensemble(&pinned.status))
         {
             Some(other) => Err(conflict(&other.address, &pinned.port.endpoint.url)),
             None => Ok(pinned),
@@ -283,9 +282,7 @@ impl HttpClient {
         view: Arc<TreeView>,
     ) -> Result<ResponseBody<'_>, CliError> {
         // Another process may have taken the port while the user read the prompt.
-        let before = &server.admin.status;
-        let now = self.status(&server.port)?.status;
-        if now.instance_id != before.instance_id || now.uptime_ms < before.uptime_ms {
+        if !is_same_process(&server.status, &self.status(&server.port)?) {
             return Err(CliError::Failed(format!(
                 "the server at {} has restarted; nothing was changed",
                 server.address
@@ -316,9 +313,9 @@ impl HttpClient {
 
     fn describe(&self, route: &AdminRoute) -> Result<PinnedServer, CliError> {
         let port = self.resolve(route)?;
-        let admin = self.status(&port)?;
+        let status = self.status(&port)?;
         let url = &port.endpoint.url;
-        if !admin.status.serving {
+        if !status.serving {
             return Err(CliError::NoServer(format!(
                 "{url}: the server is not serving clients"
             )));
@@ -330,7 +327,7 @@ impl HttpClient {
         Ok(PinnedServer {
             port,
             address,
-            admin,
+            status,
         })
     }
 
@@ -346,14 +343,10 @@ impl HttpClient {
             return Ok(port);
         };
         let admin = self.status(&port)?;
-        let verified = self
-            .verified
-            .borrow()
-            .as_ref()
-            .map(|status| status.instance_id.clone());
+        let verified = self.verified.borrow().clone();
         if verified
             .as_ref()
-            .is_some_and(|id| id.is_some() && *id == admin.status.instance_id)
+            .is_some_and(|verified| is_same_process(verified, &admin))
         {
             return Ok(port);
         }
@@ -362,12 +355,10 @@ impl HttpClient {
         for address in client_ports.addresses() {
             match client_ports.status(address) {
                 Ok(server) if server.is_same_ensemble(&admin) => {
-                    self.verified.replace(Some(admin.status));
+                    self.verified.replace(Some(admin));
                     return Ok(port);
                 }
-                Ok(server) if server.status.serving && admin.status.serving => {
-                    other = Some(address)
-                }
+                Ok(server) if server.status.serving && admin.serving => other = Some(address),
                 Ok(_) => {
                     failure = Some(CliError::NoServer(format!(
                         "{address} or {} is not serving clients",
@@ -397,33 +388,19 @@ impl HttpClient {
             .as_ref()
             .expect("a discovered route starts at a client port");
         let server = client_ports.status(address)?;
-        let is_reported = server.status.admin.is_some();
-        let mut reasons = Vec::new();
-        for endpoint in client_ports.admin_ports(&server)? {
-            match self
-                .locate(&endpoint)
-                .and_then(|port| Ok((self.status(&port)?, port)))
-            {
-                // A name with several addresses can lead to another member.
-                Ok((admin, port))
-                    if server.is_same_process(&admin)
-                        || (is_reported && server.is_same_ensemble(&admin)) =>
-                {
-                    return Ok(port);
-                }
-                Ok(_) => reasons.push(format!("{} belongs to another server", endpoint.url)),
-                Err(CliError::NoServer(reason)) => reasons.push(reason),
-                Err(error) => reasons.push(error.to_string()),
-            }
-        }
-        let release = if is_reported {
-            ""
-        } else {
-            ", which release 0.1.0 does not report"
+        let endpoint = client_ports.admin_port(&server)?;
+        let reached = self
+            .locate(&endpoint)
+            .and_then(|port| Ok((self.status(&port)?, port)));
+        let reason = match reached {
+            // A name with several addresses can lead to another member.
+            Ok((admin, port)) if server.is_same_ensemble(&admin) => return Ok(port),
+            Ok(_) => format!("{} belongs to another server", endpoint.url),
+            Err(CliError::NoServer(reason)) => reason,
+            Err(error) => error.to_string(),
         };
         Err(CliError::NoServer(format!(
-            "cannot reach the admin port of {address}{release}: {}; name it with --http",
-            reasons.join("; ")
+            "cannot reach the admin port of {address}: {reason}; name it with --http"
         )))
     }
 
@@ -438,40 +415,15 @@ impl HttpClient {
         })
     }
 
-    fn status(&self, port: &ResolvedEndpoint) -> Result<AdminPortStatus, CliError> {
-        let not_falconer = || {
-            CliError::Failed(format!(
-                "{} is not the admin port of a Falconer server",
-                port.endpoint.url
-            ))
-        };
-        let (status, client_port) = match self.document(port, "/statusz")? {
-            Some(status) => (status, None),
-            // Release 0.1.0 reports its own status only among those of all members.
-            None => {
-                let settings = self
-                    .document(port, "/commands/configuration")?
-                    .ok_or_else(not_falconer)?;
-                let ensemble = self
-                    .document(port, "/api/ensemble")?
-                    .ok_or_else(not_falconer)?;
-                let own = ensemble["servers"]
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-                    .find(|server| server["id"] == settings["server_id"]);
-                (
-                    own.ok_or_else(not_falconer)?["status"].clone(),
-                    settings["client_port"]
-                        .as_u64()
-                        .and_then(|port| port.try_into().ok()),
-                )
-            }
-        };
-        Ok(AdminPortStatus {
-            status: serde_json::from_value(status).map_err(|_| not_falconer())?,
-            client_port,
-        })
+    fn status(&self, port: &ResolvedEndpoint) -> Result<ServerStatus, CliError> {
+        self.document(port, "/statusz")?
+            .and_then(|status| serde_json::from_value(status).ok())
+            .ok_or_else(|| {
+                CliError::Failed(format!(
+                    "{} is not the admin port of a Falconer server",
+                    port.endpoint.url
+                ))
+            })
     }
 
     /// Fetches JSON without credentials. Returns `None` if the route does not exist or is not JSON.
@@ -637,7 +589,7 @@ impl<'h> AdminServer<'h> {
     }
 
     pub(super) fn status(&self) -> Result<ServerStatus, CliError> {
-        self.http.status(&self.port).map(|admin| admin.status)
+        self.http.status(&self.port)
     }
 
     pub(super) fn get(&self, path: &str) -> Result<ResponseBody<'h>, CliError> {
@@ -647,9 +599,7 @@ impl<'h> AdminServer<'h> {
 
 impl PinnedServer {
     fn is_same_server(&self, other: &PinnedServer) -> bool {
-        let id = &self.admin.status.instance_id;
-        self.port.socket == other.port.socket
-            || (id.is_some() && *id == other.admin.status.instance_id)
+        self.port.socket == other.port.socket || is_same_process(&self.status, &other.status)
     }
 }
 

@@ -181,7 +181,7 @@ impl Restore {
             let http = self
                 .admin
                 .open(self.connect.server(), &access, self.timeout());
-            ClockOffset::of_member(&http.ok()?.pin().ok()?.admin.status, archive)
+            ClockOffset::of_member(&http.ok()?.pin().ok()?.status, archive)
         };
         let measure = || ask_target().or_else(|| ClockOffset::of_running_backup(archive));
         Some(EnsembleClock::for_moments(&[self.at], started_ms, measure).resolve(self.at?))
@@ -209,10 +209,11 @@ impl Restore {
         let loaded = falconer_config::load_with(&serve.sources(), &Default::default())
             .map_err(|error| CliError::Usage(error.to_string()))?;
         let config = &loaded.config;
+        let myid = config.data.dir.join("myid");
         let has_peers = match &config.ensemble {
             Some(ensemble) => ensemble.servers.len() > 1,
             // Without a configuration file, the backup shows whether the id belongs to an ensemble.
-            None if self.config.is_none() && self.id.is_some() => past
+            None if self.config.is_none() && (self.id.is_some() || myid.exists()) => past
                 .state
                 .members()
                 .and_then(|text| Members::parse(text).ok())
@@ -262,7 +263,6 @@ impl Restore {
         };
         new_data_dir::create(&disk, &new_dir, &mut state)
             .map_err(|error| CliError::Failed(error.to_string()))?;
-        let myid = config.data.dir.join("myid");
         if let Some(id) = self.id.filter(|_| !myid.exists()) {
             std::fs::write(&myid, format!("{id}\n")).map_err(super::file_error(&myid))?;
         }
@@ -349,7 +349,7 @@ impl Restore {
         // An invocation that cannot change anything works without a server, unless it names one.
         let is_preview = self.live.dry_run || (!self.live.yes && !std::io::stdin().is_terminal());
         let target = match &server {
-            Ok(server) => describe_ensemble(&server.address, &server.admin.status),
+            Ok(server) => describe_ensemble(&server.address, &server.status),
             Err(CliError::NoServer(_))
                 if is_preview && !self.admin.names_target(self.connect.server(), &access) =>
             {

@@ -67,11 +67,10 @@ impl BackupSource {
                     server.url()
                 )));
             }
-            let is_behind = status.zxid < end.zxid;
-            if let Some(why) = other_ensemble(server, &status, cluster, is_behind)? {
+            if let Some(why) = other_ensemble(server, &status, cluster)? {
                 return reject(why);
             }
-            if is_behind {
+            if status.zxid < end.zxid {
                 return Err(CliError::NoServer(format!(
                     "{} is at zxid {}, behind the backup at {}",
                     server.url(),
@@ -81,15 +80,10 @@ impl BackupSource {
             }
             match download(server, &status) {
                 Ok(value) => Ok((value, server.url().to_owned())),
-                Err(gone @ CliError::Gone(_)) => {
-                    match other_ensemble(server, &status, cluster, true)? {
-                        Some(why) => reject(why),
-                        None if log_reaches(server, end) => {
-                            reject(format!("diverges from this backup at zxid {}", end.zxid))
-                        }
-                        None => Err(gone),
-                    }
+                Err(CliError::Gone(_)) if log_reaches(server, end) => {
+                    reject(format!("diverges from this backup at zxid {}", end.zxid))
                 }
+                Err(gone @ CliError::Gone(_)) => Err(gone),
                 Err(error) => {
                     has_stalled = true;
                     Err(error)
@@ -124,14 +118,9 @@ impl BackupSource {
 
     /// Returns true if a server has shown, now or earlier, that the backup is of its ensemble.
     pub(super) fn is_own_backup(&mut self) -> bool {
-        let check = |server: &AdminServer<'_>| match other_ensemble(
-            server,
-            &server.status()?,
-            self.cluster,
-            true,
-        )? {
-            Some(why) => Err(CliError::NoServer(why)),
-            None => Ok(()),
+        let check = |server: &AdminServer<'_>| {
+            let why = other_ensemble(server, &server.status()?, self.cluster)?;
+            why.map_or(Ok(()), |why| Err(CliError::NoServer(why)))
         };
         self.has_met_ensemble = self.has_met_ensemble || self.http.on_any_server(check).is_ok();
         self.has_met_ensemble
@@ -147,28 +136,15 @@ impl BackupSource {
     }
 }
 
-/// Describes the server's ensemble if it is not `cluster`. Release 0.1.0 states its id only in a
-/// snapshot's header, which is requested if `is_suspect` is true. Otherwise the hash chain
-/// guarantees that its transactions continue the backup.
+/// Describes the server's ensemble if it is not `cluster`.
 fn other_ensemble(
     server: &AdminServer<'_>,
     status: &ServerStatus,
     cluster: u128,
-    is_suspect: bool,
 ) -> Result<Option<String>, CliError> {
-    let theirs = match &status.cluster_id {
-        Some(id) => id.clone(),
-        None if is_suspect => {
-            let header = stream::describe(server.get("/backup")?);
-            format!(
-                "{:032x}",
-                header
-                    .map_err(|error| CliError::NoServer(format!("{}: {error}", server.url())))?
-                    .0
-            )
-        }
-        None => return Ok(None),
-    };
+    let theirs = status.cluster_id.as_deref().ok_or_else(|| {
+        CliError::NoServer(format!("{} has not joined an ensemble", server.url()))
+    })?;
     let ours = format!("{cluster:032x}");
     Ok((theirs != ours).then(|| {
         format!("belongs to ensemble {theirs:.8}, but this is a backup of ensemble {ours:.8}")
@@ -186,13 +162,8 @@ fn log_reaches(server: &AdminServer<'_>, position: LogPosition) -> bool {
         || stream::describe(oldest).is_ok_and(|(_, start)| start.zxid <= position.zxid)
 }
 
-/// Waits until the server has every transaction that was committed before this call. Returns false
-/// if its release cannot do that.
-pub(super) fn confirm_current(server: &AdminServer<'_>) -> Result<bool, CliError> {
-    match server.get("/backup/changes?sync=true") {
-        Ok(_) => Ok(true),
-        // Other rejections also fail the download that follows.
-        Err(CliError::Failed(_)) => Ok(false),
-        Err(error) => Err(error),
-    }
+/// Waits until the server has every transaction that was committed before this call. A server that
+/// is cut off cannot know that by itself, so it asks a quorum.
+pub(super) fn confirm_current(server: &AdminServer<'_>) -> Result<(), CliError> {
+    server.get("/backup/changes?sync=true").map(drop)
 }

@@ -101,15 +101,8 @@ fn take(
         if allow_stale {
             return download(server, "/backup?stale=true", file, true);
         }
-        let is_confirmed = check_current(server)?;
-        let downloaded = download(server, "/backup", file, true)?;
-        if !is_confirmed {
-            stderr_line!(
-                "warning: {} runs a release that cannot confirm its state with a quorum",
-                server.url()
-            );
-        }
-        Ok(downloaded)
+        confirm_current(server).map_err(name_ways_forward)?;
+        download(server, "/backup", file, true)
     })?;
     if overwrite {
         replaced::keep_unless_older(file, &base)?;
@@ -129,15 +122,13 @@ fn take(
     )
 }
 
-/// Waits until the server has every acknowledged write. A server that is cut off cannot know that
-/// by itself. Returns false if its release cannot ask a quorum.
-fn check_current(server: &AdminServer<'_>) -> Result<bool, CliError> {
-    match confirm_current(server) {
-        Err(CliError::NoServer(why)) => Err(CliError::NoServer(format!(
+fn name_ways_forward(unconfirmed: CliError) -> CliError {
+    match unconfirmed {
+        CliError::NoServer(why) => CliError::NoServer(format!(
             "{why}. Name more servers, or use --allow-stale to save this one's state, which may \
              lack acknowledged writes"
-        ))),
-        confirmed => confirmed,
+        )),
+        other => other,
     }
 }
 

@@ -5,12 +5,13 @@
 
 use std::cell::RefCell;
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, BufRead, BufReader, Read};
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 const TOKEN_FILE: &str = "token";
+const FILE_BYTES_MAX: u64 = 4096;
 /// A running server keeps this file of its data directory open.
 const LOCK_FILE: &str = "lock";
 /// The state `LISTEN` in `/proc/net/tcp`.
@@ -18,7 +19,9 @@ const LISTEN: &str = "0A";
 
 /// Fails unless the file holds a token, so that the content of other files is never sent.
 pub(super) fn read(file: &Path) -> io::Result<String> {
-    let token = fs::read_to_string(file)?.trim().to_owned();
+    // The file may be endless.
+    let text = io::read_to_string(File::open(file)?.take(FILE_BYTES_MAX))?;
+    let token = text.trim().to_owned();
     let is_token = token.len() == 64 && token.bytes().all(|byte| byte.is_ascii_hexdigit());
     if is_token {
         Ok(token)

@@ -38,13 +38,13 @@ enum SessionsAction {
     End,
 }
 
-/// The response of the admin port. Release 0.1.0 reports no disconnected sessions.
+/// The response of the admin port.
 #[derive(Deserialize)]
 struct SessionListing {
     total: usize,
     sessions: Vec<ListedSession>,
+    /// `None` while the server has no leader.
     disconnected_total: Option<usize>,
-    #[serde(default)]
     disconnected: Vec<ListedSession>,
     silent: Vec<SilentServer>,
 }

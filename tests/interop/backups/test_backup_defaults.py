@@ -1,5 +1,6 @@
 """With default options, a backup is current, a restore selects the intended state, and neither picks an unsafe procedure."""
 
+import json
 import os
 import re
 import shlex
@@ -67,6 +68,21 @@ def test_a_path_that_leads_to_an_empty_directory_gets_a_new_backup(source, tmp_p
     assert "/proc/" not in follower.log()
 
 
+@pytest.mark.needs("root")
+def test_a_volume_that_is_mounted_late_gets_a_backup(source, tmp_path):
+    backup, volume = tmp_path / "backup", tmp_path / "volume"
+    volume.mkdir()
+    with Follower(backup, "--server", source.hosts, launcher=("unshare", "--mount")) as follower:
+        follower.wait_until_current()
+        subprocess.run(["nsenter", "--mount", "--target", str(follower.child.pid), "mount", "--bind", volume, backup], check=True)
+        write(source, "/app", b"after")
+        follower.wait_until_current()
+        follower.stop()
+    write(source, "/app", b"damaged")
+    falconer("restore", volume, "--path", "/app", "--yes", "--server", source.hosts)
+    assert read(source, "/app") == b"after"
+
+
 @pytest.mark.slow
 def test_a_path_that_leads_to_another_backup_makes_the_lag_grow(source, other_backup, tmp_path):
     backup, before = tmp_path / "backup", contents(other_backup)
@@ -100,6 +116,27 @@ def test_a_server_that_is_cut_off_is_saved_only_on_request(ensemble, tmp_path):
         server.child.send_signal(signal.SIGSTOP)
     backup = ("backup", tmp_path / "stale", "--server", cut_off.hosts)
     assert b"--allow-stale" in falconer(*backup, code=75).stderr and not (tmp_path / "stale").exists()
+    wire.eventually(lambda: not json.loads(servers.four_letters(cut_off.port, b"stts"))["serving"], 30)
+    falconer(*backup, "--allow-stale", "--auth", "digest:stranger:secret", code=75)
+    assert b"--token-file" in falconer(*backup, "--allow-stale", code=1).stderr
+    falconer(*backup, "--allow-stale", "--token-file", cut_off.data_dir / "token")
+    assert b"kept" in (tmp_path / "stale").read_bytes()
+
+
+@pytest.mark.slow
+def test_a_backup_moves_on_from_a_server_that_is_cut_off(ensemble, tmp_path):
+    leader = ensemble.leader()
+    cut_off = next(server for server in ensemble.servers if server is not leader)
+    cut_off.terminate()
+    # With other peer ports in its list, it finds no peer, and none finds it.
+    for number in (1, 2, 3):
+        cut_off.settings[f"server.{number}"] = f"127.0.0.1:{servers.free_port()}:{servers.free_port()}"
+    cut_off.spawn()
+    wire.eventually(lambda: responds(f"http://127.0.0.1:{cut_off.settings['admin.serverPort']}/statusz"), 30)
+    with connected(leader.hosts) as kazoo:
+        kazoo.create("/app", b"acknowledged")
+    falconer("backup", tmp_path / "backup", "--server", f"{cut_off.hosts},{leader.hosts}")
+    assert b"acknowledged" in (tmp_path / "backup").read_bytes()
 
 
 def test_a_member_needs_a_choice_of_procedure(ensemble, tmp_path):
@@ -112,6 +149,9 @@ def test_a_member_needs_a_choice_of_procedure(ensemble, tmp_path):
         refused = falconer("restore", backup, *target, "--id", 1, "--data-dir", new, code=2)
         assert re.search(rb"--new-ensemble.*\n.*--every-server", refused.stderr)
     assert not new.exists()
+    (tmp_path / "member").mkdir()
+    (tmp_path / "member/myid").write_text("1")
+    assert b"--every-server" in falconer("restore", backup, "--data-dir", tmp_path / "member", code=2).stderr
     falconer(*recover, "--no-supersede")
     falconer("restore", backup, "--data-dir", tmp_path / "scratch")
 

@@ -11,16 +11,13 @@ import socket
 import subprocess
 import threading
 
-import prerequisites
 import pytest
 import servers
-import tiers
 from command_line import connected, create, run
 from namespaces import isolated
 from test_admin import wait_for
 
 pytestmark = [pytest.mark.falconer_only("these are Falconer's own commands"), pytest.mark.time_limit(120)]
-PREVIOUS = prerequisites.release_binary("0.1.0")
 DEFAULT_CLIENT_PORT, DEFAULT_ADMIN_PORT = 2181, 8080
 CERTIFICATES = servers.ROOT / "tests" / "tls"
 TLS_CA = ("--tls-ca", CERTIFICATES / "ca.pem")
@@ -33,17 +30,15 @@ def names(server):
 
 
 @pytest.fixture
-def start(make_server, monkeypatch):
+def start(make_server):
     """Starts a standalone server with the default whitelist and one node, /NAME."""
 
-    def start_one(name, admin_port=None, settings=None, port=None, binary=None, waits=True):
+    def start_one(name, admin_port=None, settings=None, port=None, waits=True):
         admin_port = servers.free_port() if admin_port is None else admin_port
         server = make_server({"admin.serverPort": admin_port, **(settings or {})})
         server.port = port or server.port
         server.url = f"http://127.0.0.1:{admin_port}"
-        with monkeypatch.context() as patch:
-            patch.setattr(servers, "BINARY", servers.Path(binary or servers.BINARY))
-            server.start()
+        server.start()
         if waits:
             wait_for(admin_port, "/readyz")
         create(server, f"/{name}")
@@ -137,20 +132,6 @@ def test_apache_zookeeper_is_refused(start, make_server, make_backup):
     assert "Apache ZooKeeper" in run("restore", backup, "--everything", "--yes", "--server", apache.hosts, code=1)
     assert names(bystander) == ["bystander"]
     assert "--page" in run("ls", "--page", 2, "--server", apache.hosts, code=1)
-
-
-@tiers.UPGRADE
-@pytest.mark.needs("release-0.1.0")
-@isolated
-def test_servers_of_the_first_release(start, make_backup):
-    backup, default, other = make_backup(), start("default", DEFAULT_ADMIN_PORT, binary=PREVIOUS), start("other", binary=PREVIOUS)
-    restore = ("restore", backup, "--everything", "--yes", "--server")
-    assert "belongs to another server" in run(*restore, other.hosts, code=75)
-    assert "conflicting targets" in run(*restore, other.hosts, "--http", default.url, code=2)
-    run(*restore, other.hosts, "--http", other.url)
-    assert (names(default), names(other)) == (["default"], ["saved"])
-    run(*restore, default.hosts)
-    assert names(default) == ["saved"]
 
 
 @isolated
@@ -247,7 +228,7 @@ def test_a_listener_gets_no_token_of_another_server(start, tmp_path):
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
             authorizations.append(self.headers["Authorization"])
-            self.send_response(200 if self.path == "/commands/configuration" else 401)
+            self.send_response(200 if self.path in ("/statusz", "/commands/configuration") else 401)
             self.end_headers()
             self.wfile.write(json.dumps({"data_dir": str(server.data_dir)}).encode())
 
@@ -255,4 +236,4 @@ def test_a_listener_gets_no_token_of_another_server(start, tmp_path):
         threading.Thread(target=listener.serve_forever, daemon=True).start()
         run("backup", tmp_path / "b", "--http", f"http://127.0.0.1:{listener.server_port}", code=1)
         listener.shutdown()
-    assert authorizations == [None] * 4
+    assert authorizations == [None] * 3

@@ -36,7 +36,7 @@ def test_replicated_tables_continue(make_server, tmp_path, request):
             replicas.insert(range(4, 8))
             replicas.stop()
         for server in new.servers:
-            restore(tmp_path / "backup", server)
+            restore(tmp_path / "backup", server, "--every-server")
         assert "equal" in verify(old, new.start())
         clients = [kazoo_client(old), kazoo_client(new)]
         assert tree(clients[0], replicas.path) == tree(clients[1], replicas.path)

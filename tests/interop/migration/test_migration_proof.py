@@ -230,7 +230,7 @@ def test_the_target_must_be_one_whole_other_ensemble(make_server, old, source, t
     new = servers.Ensemble(3, servers.QUICK)
     request.addfinalizer(new.remove)
     for server, backup in zip(new.servers, (file, file, stale), strict=True):
-        restore(backup, server).spawn()
+        restore(backup, server, "--every-server").spawn()
     for server in new.servers[:2]:
         new.wait_until_serving(server)
     for hosts in (new.servers[0].hosts, new.hosts):

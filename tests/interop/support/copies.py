@@ -90,10 +90,10 @@ def now() -> str:
 class Follower:
     """A running `backup --follow`."""
 
-    def __init__(self, directory: Path, *options: object) -> None:
+    def __init__(self, directory: Path, *options: object, launcher: tuple[str, ...] = ()) -> None:
         self.port = servers.free_port()
         self.log_file = directory.with_suffix(".log")
-        command = [servers.BINARY, "backup", "--follow", directory, "--metrics-address", f"127.0.0.1:{self.port}", *options]
+        command = [*launcher, servers.BINARY, "backup", "--follow", directory, "--metrics-address", f"127.0.0.1:{self.port}", *options]
         with self.log_file.open("wb") as log:
             self.child = subprocess.Popen(list(map(str, command)), stdout=log, stderr=log)
 
