@@ -33,8 +33,9 @@ pub(crate) struct Volume {
 pub(crate) fn enter_private_namespace() {
     // SAFETY: a plain system call without pointers. It fails without root, as mounting then does.
     if unsafe { libc::unshare(libc::CLONE_NEWNS) } == 0 {
-        // In a chroot, the root is no mount point and this fails.
-        if let Err(error) = run("mount", &["--make-rprivate", "/"]) {
+        // Unmounts must still arrive from the host, and reach the namespaces of `ip netns exec`. In a
+        // chroot, the root is no mount point and this fails.
+        if let Err(error) = run("mount", &["--make-rslave", "--make-rshared", "/"]) {
             eprintln!("other programs may see the test volumes: {error}");
         }
     }

@@ -17,6 +17,7 @@ pytest.register_assert_rewrite("admission", "bit_flips", "command_line", "feed_c
 pytest.register_assert_rewrite("procedures", "server_lists", "takeover_steps")
 
 import cgroups  # noqa: E402
+import namespaces  # noqa: E402
 import ordering  # noqa: E402
 import prerequisites  # noqa: E402
 import servers  # noqa: E402
@@ -38,6 +39,7 @@ def pytest_configure(config):
     config.addinivalue_line("markers", "falconer_only(reason): not a statement about ZooKeeper; skipped on the oracle")
     config.pluginmanager.register(ordering)
     config.pluginmanager.register(prerequisites)
+    namespaces.hide_mounts()
     # Servers inherit this.
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

@@ -1,5 +1,6 @@
 """Runs a test or a command in namespaces of its own."""
 
+import ctypes
 import functools
 import inspect
 import os
@@ -8,6 +9,15 @@ import sys
 
 import prerequisites
 import pytest
+
+CLONE_NEWNS = 0x20000
+
+
+def hide_mounts():
+    """Hides this process's later mounts from other programs, whose new mount namespaces would keep them alive. Needs root."""
+    if ctypes.CDLL(None).unshare(CLONE_NEWNS) == 0:
+        # In a chroot, the root is no mount point and this fails.
+        subprocess.run(["mount", "--make-rslave", "/"], check=False)
 
 
 def unshare(*flags: str) -> list[str]:
