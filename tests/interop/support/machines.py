@@ -6,6 +6,7 @@ with ssh. Each has an empty ext4 directory mounted at /var/lib/falconer, as a fr
 
 import contextlib
 import os
+import re
 import signal
 import subprocess
 import tempfile
@@ -16,6 +17,10 @@ from wire import eventually
 
 IMAGE = ROOT / "target" / "machines" / "debian"
 ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin", "HOME": "/root", "LANG": "C.UTF-8", "DEBIAN_FRONTEND": "noninteractive"}
+# The server logs these if its package or its unit denies it something.
+PACKAGING_WARNING = re.compile(
+    r"cannot (write|save|lock|notify|set|start|create|keep|prefer)|Read-only file|Permission denied|not permitted|on epoll|plain threads"
+)
 
 
 def host(*command):
