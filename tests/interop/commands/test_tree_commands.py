@@ -96,8 +96,10 @@ def test_every_other_walk_needs_few_round_trips(make_server, tmp_path):
 
 def peak_bytes(*words, stdin=b""):
     """A child inherits the peak of its parent, so a small process starts the command."""
-    script = "import os, sys; _, status, used = os.wait4(os.spawnv(os.P_NOWAIT, sys.argv[1], sys.argv[1:]), 0); print(status, used.ru_maxrss)"
-    done = subprocess.run([sys.executable, "-S", "-c", script, servers.BINARY, *map(str, words)], input=stdin, capture_output=True, check=True)
+    script = "import os, sys\n_, status, used = os.wait4(os.spawnv(os.P_NOWAIT, sys.argv[1], sys.argv[1:]), 0)\n"
+    script += "print(status, used.ru_maxrss)"
+    command = [sys.executable, "-S", "-c", script, servers.BINARY, *map(str, words)]
+    done = subprocess.run(command, input=stdin, capture_output=True, check=True)
     status, kib = map(int, done.stdout.split()[-2:])
     assert status == 0, done.stderr
     return kib << 10
@@ -205,7 +207,9 @@ def test_a_signal_in_the_middle_is_a_failure(server, base, kazoo, command, stop)
 
     unsent = [stop]
     with LockstepProxy(server.port, interrupt) as proxy:
-        child = subprocess.Popen([servers.BINARY, *words, "--server", proxy.hosts], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+        child = subprocess.Popen(
+            [servers.BINARY, *words, "--server", proxy.hosts], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE
+        )
         output, errors = child.communicate(stdin, timeout=60)
     assert child.returncode != 0 and b"end_mark" not in output and not kazoo.exists(f"{base}/next")
     assert command in ("dump", "mirror") or b"nodes were written" in errors
@@ -214,7 +218,9 @@ def test_a_signal_in_the_middle_is_a_failure(server, base, kazoo, command, stop)
 @pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGTERM])
 def test_a_signal_ends_a_script_after_a_command_that_deferred_signals(server, base, kazoo, stop):
     kazoo.create(f"{base}/from")
-    with subprocess.Popen([servers.BINARY, "shell", "--server", server.hosts], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as shell:
+    with subprocess.Popen(
+        [servers.BINARY, "shell", "--server", server.hosts], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as shell:
         print(f"cp {base}/from {base}/to\ncreate {base}/done", file=shell.stdin, flush=True)
         assert shell.stdout.readline() == f"{base}/done\n"
         shell.send_signal(stop)

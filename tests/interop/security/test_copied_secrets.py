@@ -1,5 +1,5 @@
-"""No command that writes nodes shows a secret to an anonymous client, or lets it replace one: not between any two of its requests, and not after an
-interruption at any of them."""
+"""No command that writes nodes shows a secret to an anonymous client, or lets it replace one: not between any two of its requests, and
+not after an interruption at any of them."""
 
 import contextlib
 import itertools
@@ -109,7 +109,7 @@ def changed_acls(command, source, target, folder):
 
 
 def run_watched(target, words, check, stdin=b"", interruption=None, at=None):
-    """Runs the command, with `check` after each request that may write. Returns its result, and whether it got as far as the interruption."""
+    """Runs the command, with `check` after each request that may write. Returns its result, and whether it reached the interruption."""
     requests = itertools.count()
     reached = []
 
@@ -282,13 +282,23 @@ def test_the_new_parents_of_a_protected_node_are_protected(source, target, comma
 
 
 @pytest.mark.parametrize("command", ["create", "cp", "load", "mirror"])
-@pytest.mark.parametrize(("caller", "given", "wanted"), [("writer", "auth::cdrwa", [WRITER]), ("anonymous", "world:anyone:r", READ_ACL_UNSAFE)])
+@pytest.mark.parametrize(
+    ("caller", "given", "wanted"), [("writer", "auth::cdrwa", [WRITER]), ("anonymous", "world:anyone:r", READ_ACL_UNSAFE)]
+)
 def test_new_parents_get_the_given_acl(source, target, command, caller, given, wanted):
     root, words, stdin = copied_below_new_parents(command, source, target)
     code = None if (command, caller) == ("mirror", "anonymous") else 0
     falconer(*words, *CALLERS[caller], "--server", target.server.hosts, stdin=stdin, code=code, FALCONER_ACL=given)
     nodes = target.nodes(root)
     assert nodes["/a"][1] == nodes["/a/b"][1] == wanted and "/a/b/copy" in nodes
+
+
+def test_an_anonymous_mirror_succeeds_below_protected_parents(source, target):
+    root = new_root(source, target)
+    local = make_acl("ip", "127.0.0.1", read=True)
+    source.admin.create(f"{root}/app", b"local", [local])
+    falconer(*mirror_words(source, f"{root}/app", f"{target.server.hosts}{root}/a/copy", "--once"))
+    assert target.nodes(f"{root}/a") == {"": (b"", [local, *READ_ACL_UNSAFE]), "/copy": (b"local", [local])}
 
 
 def test_an_open_node_gets_open_parents(source, target):
