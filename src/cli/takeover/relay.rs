@@ -88,30 +88,40 @@ impl Relay {
         })
     }
 
-    /// Explains why no client gets through the open client port, if none does. The handshake asks
-    /// for a session that does not exist, so it changes nothing.
+    /// Explains why no client gets through the open client port, if none does.
     pub(super) fn blocked_because(&self) -> Option<String> {
-        let request = ConnectRequest {
-            protocol_version: 0,
-            last_zxid_seen: 0,
-            timeout_ms: 0,
-            session: 1,
-            password: &[0; 16],
-            read_only: Some(false),
-        };
-        let mut handshake = Vec::new();
-        request.encode(&mut handshake);
-        let probe = async { timeout(PROBE_TIMEOUT, self.open(None, &handshake)).await? };
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
-        let error = runtime.and_then(|runtime| runtime.block_on(probe)).err()?;
+        let error = self.probe().err()?;
         Some(format!(
             "no client gets through new server {} ({error}): check the old servers' \
              maxClientCnxns, and that the copy of their zoo.cfg has their client addresses, as in \
              server.N=HOST:2888:3888;ADDRESS:2181",
             self.config.server.id
         ))
+    }
+
+    /// Sends a handshake for a session that does not exist, which changes nothing.
+    fn probe(&self) -> io::Result<()> {
+        // ZooKeeper closes any other connection of this session, such as another shadow's probe.
+        // Real ids are above 2^32, and 0 would create a session.
+        let session = getrandom::u32()
+            .map_err(|error| io::Error::other(error.to_string()))?
+            .max(1);
+        let request = ConnectRequest {
+            protocol_version: 0,
+            last_zxid_seen: 0,
+            timeout_ms: 0,
+            session: session.into(),
+            password: &[0; 16],
+            read_only: Some(false),
+        };
+        let mut handshake = Vec::new();
+        request.encode(&mut handshake);
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        runtime
+            .block_on(async { timeout(PROBE_TIMEOUT, self.open(None, &handshake)).await? })
+            .map(drop)
     }
 
     /// Returns the sessions that are proxied to the old leader. They stay connected until the old

@@ -350,6 +350,14 @@ def test_the_proxy_moves_on_from_a_full_server_and_check_reports_a_blocked_port(
         wire.eventually(lambda: takeover.command("check")[0] == 0, 30, 0.2)
 
 
+def test_the_handshakes_of_several_shadows_do_not_disturb_each_other():
+    with ensembles(voters=2) as takeover:
+        takeover.start()
+        for _ in range(30):
+            code, out, errors = takeover.command("check")
+            assert code == 0, out + errors
+
+
 def test_the_proxy_uses_the_listed_client_addresses():
     with ensembles(voters=2, **ONE_NEW_SERVER) as takeover:
         edit_server_lines(takeover.old, lambda _, line: line.replace(";", ";127.0.0.2:"))
