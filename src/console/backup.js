@@ -1,6 +1,6 @@
 // The whole ensemble as one file, and back. The file is a snapshot as ZooKeeper writes it, so that its servers can start from it, too.
 
-import { Refusal, bytes, call, clock, h } from "./app.js";
+import { Refusal, bytes, call, clock, h, notify } from "./app.js";
 import { dialog, field } from "./dialog.js";
 import { isSignedIn, signIn } from "./identity.js";
 
@@ -44,6 +44,8 @@ function restore(done) {
       if (typed.value !== WORD) throw new Refusal(`Type ${WORD} exactly to confirm.`);
       await call(await command("restore"), { method: "POST", body: file.files[0], patience_ms: PATIENCE_MS });
       done.textContent = `Restored ${file.files[0].name} at ${clock(Date.now())}. All sessions were closed.`;
+      // The card is at the end of the page, and may be out of view.
+      notify(done.textContent);
     },
   });
 }

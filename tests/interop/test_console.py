@@ -173,6 +173,7 @@ def test_a_backup_goes_and_comes_back(browser, make_server, tmp_path):
     press(browser, "Replace everything", "dialog")
     wait.until(lambda driver: not driver.find_elements(By.CSS_SELECTOR, "dialog"))
     see(browser, f"Restored {file.name} at ", ".backup")
+    see(browser, f"Restored {file.name} at ", "#notice")
     shoot(browser, "restored")
     assert client.retry(client.get, "/app")[0] == b"kept"
     client.stop()
