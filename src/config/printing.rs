@@ -26,7 +26,12 @@ impl Settings {
                 open_section = section;
             }
             let state = setting.field.state(self);
+            // Loading this default as a value would limit the log of a large tree.
+            let is_implicit = setting.key == "data.snapshot_log_kb"
+                && !self.data.has_log_limit
+                && self.data.snapshot_log_kb > 0;
             text += &match state.toml {
+                Some(_) if is_implicit => format!("# {key} is not set\n"),
                 Some(value) => format!("{key} = {value}\n"),
                 None if state.is_set => format!("# {key} is set\n"),
                 None => format!("# {key} is not set\n"),

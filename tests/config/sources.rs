@@ -135,7 +135,10 @@ fn unusable_files() {
     })
     .unwrap_err()
     .to_string();
-    assert!(line.ends_with("f.toml:2: not UTF-8 text"), "{line}");
+    assert!(
+        line.ends_with("f.toml:2: not UTF-8 text; save the file as UTF-8"),
+        "{line}"
+    );
     let line = load(&ConfigSources {
         profile: Some("fast".into()),
         ..ConfigSources::default()

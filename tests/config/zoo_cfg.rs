@@ -132,6 +132,7 @@ fn all_keys_of_a_zoo_cfg_with_and_without_prefix() {
         "metricsProvider.httpPort=7001",
         "audit.enable=true",
         "audit.file=/a",
+        "datadir.autocreate=false",
     ];
     let config = zoo(&lines.join("\n"));
     let prefixed = lines.map(|line| {
@@ -216,7 +217,7 @@ fn all_keys_of_a_zoo_cfg_with_and_without_prefix() {
             && config.features.skip_acl
             && config.features.reconfig
     );
-    assert!(!config.features.standalone);
+    assert!(!config.features.standalone && !config.data.create_dirs);
     let container = &config.container;
     assert_eq!(
         (
