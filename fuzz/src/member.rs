@@ -10,7 +10,7 @@ use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::message::{ToSequencer, next_record};
 use falconer_core::log::EpochPromise;
 use falconer_core::log::snapshot::SnapshotPointer;
-use falconer_core::sequencer::{Sequencer, SequencerConfig, SequencerEffect};
+use falconer_core::sequencer::{LinkFrame, Sequencer, SequencerConfig, SequencerEffect};
 use falconer_core::shard::ShardShared;
 use falconer_core::shard::{ConnectionCounts, Shard, ShardAction, ShardConfig};
 use falconer_core::tree::snapshot::{SnapshotEncoder, SnapshotLoader};
@@ -464,10 +464,13 @@ impl Member {
         match effect {
             ZabEffect::Send { peer, message } => {
                 let frame = message.to_frame();
+                let decoded = LinkFrame::decode(&frame[4..], None);
+                let LinkFrame::Message(message) = decoded.expect("the server sends valid frames")
+                else {
+                    return;
+                };
                 self.record_outgoing(&frame);
-                let answers = honest_answers(
-                    PeerMessage::decode(&frame[4..]).expect("the server sends valid messages"),
-                );
+                let answers = honest_answers(message);
                 self.honest
                     .extend(answers.into_iter().map(|answer| (peer, answer)));
                 self.honest

@@ -400,8 +400,8 @@ fn a_learner_that_is_slower_than_the_snapshot_interval_needs_one_snapshot() {
             1290,
             Fault::SlowDisk {
                 server: 3,
-                factor: 25,
-                for_ms: 400,
+                factor: 40,
+                for_ms: 600,
             },
         ));
         let mut installed = BTreeSet::new();

@@ -25,7 +25,11 @@ def test_a_restart_waits_for_a_write_that_is_stuck_in_the_block_layer(make_serve
     server.prefix = [*in_cgroup, *mount_namespace]
     server.start()
     inspect = [*mount_namespace, servers.BINARY, "inspect", server.data_dir / "superblock"]
-    until(server.log, lambda: ["segments", "4"] in map(str.split, subprocess.run(inspect, capture_output=True, text=True).stdout.splitlines()))
+
+    def superblock():
+        return subprocess.run(inspect, capture_output=True, text=True).stdout
+
+    until(server.log, lambda: ["segments", "4"] in map(str.split, superblock().splitlines()))
     # The superblock is written every ten seconds from the start, and a process cannot exit during that write.
     server.kill()
     names = write(server.start(), "before", 20)

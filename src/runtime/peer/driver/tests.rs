@@ -251,6 +251,13 @@ fn small(round: u64) -> EncodedPeerMessage {
     })
 }
 
+/// Returns whether `frame` carries `message`. A batch that has crossed in fragments is part of the
+/// fields.
+fn carries(frame: &PeerFrame, message: &EncodedPeerMessage) -> bool {
+    let batch = frame.batch.as_ref().map_or(&[][..], |batch| batch.bytes());
+    [&frame.fields[..], batch].concat() == message.to_frame()[4..]
+}
+
 fn sealed(keys: &mut SessionKeys, message: &EncodedPeerMessage) -> Vec<u8> {
     let (before, mac) = frame_around(&mut keys.send, &message.head, message.batch_bytes());
     [&before, &message.head[..], message.batch_bytes(), &mac].concat()
@@ -328,8 +335,7 @@ fn the_send_thread_keeps_the_order_while_messages_arrive(host: IoBackend) {
         for core in &cores {
             assert!(core.thread_sends > 0);
             for (frame, message) in core.frames().into_iter().zip(&sent) {
-                assert!(frame.fields == message.head[4..]);
-                assert!(frame.batch.as_ref().unwrap().bytes() == message.batch_bytes());
+                assert!(carries(frame, message));
             }
         }
     }
@@ -404,21 +410,10 @@ fn batches_cross(
         two.run_iteration();
         one.run_iteration();
     }
-    for (incoming, message) in one.incoming.drain(..).skip(1).zip(&sent) {
-        let PeerEvent::Message { peer: 2, frame } = incoming else {
-            panic!("{incoming:?}")
-        };
-        assert!(frame.fields == message.head[4..]);
-        if let Some(batch) = &message.batch {
-            let came = frame
-                .batch
-                .expect("the frame has a batch")
-                .check()
-                .expect("the batch is intact");
-            assert!(
-                came.position() == batch.position() && came.frame()[64..] == batch.frame()[64..]
-            );
-        }
+    // All were queued before the first send, so the heartbeats have overtaken the data.
+    sent.sort_by_key(|message| message.bytes() != small(0).bytes());
+    for (frame, message) in one.frames().into_iter().zip(&sent) {
+        assert!(carries(frame, message));
     }
     assert!(two.down().is_none() && one.down().is_none());
     two.until(|core| core.peers.conns.iter().all(|(_, conn)| !conn.sending));
@@ -431,7 +426,7 @@ fn batches_cross(
 
 fn a_batch_is_sent_from_its_own_memory(host: IoBackend) {
     let (mut core, _far, _keys) = lone(host);
-    let message = EncodedPeerMessage::append(1, Zxid(5), 1, batch(Zxid::begin(1), 100_000));
+    let message = EncodedPeerMessage::append(1, Zxid(5), 1, batch(Zxid::begin(1), 50_000));
     core.peers.send(1, small(0));
     core.peers.send(1, message.clone());
     core.peers.send(1, small(1));
@@ -618,7 +613,10 @@ fn a_peer_that_takes_nothing_loses_its_link(host: IoBackend) {
         core.run_iteration();
     }
     assert!(core.down().is_none());
-    core.peers.send(1, message.clone());
+    // The socket has taken a part of the first message.
+    for _ in 0..2 {
+        core.peers.send(1, message.clone());
+    }
     core.run_iteration();
     assert!(
         core.down()
@@ -630,9 +628,15 @@ fn a_peer_that_takes_nothing_loses_its_link(host: IoBackend) {
 
 fn a_ring_that_goes_while_a_link_is_busy_gives_its_memory_back(host: IoBackend) {
     let (mut core, _far, _keys) = lone(host);
-    let message = EncodedPeerMessage::append(1, Zxid(5), 2, batch(Zxid::begin(1), 8 << 20));
-    core.peers.send(1, message.clone());
-    core.run_iteration();
+    // The ring sends a batch of this size from its own memory.
+    let message = EncodedPeerMessage::append(1, Zxid(5), 2, batch(Zxid::begin(1), 50_000));
+    for _ in 0..400 {
+        core.peers.send(1, message.clone());
+        core.run_iteration();
+    }
+    let holders = || Arc::strong_count(message.batch.as_ref().unwrap());
+    drop(core.peers);
+    assert!(holders() > 1, "a send is in flight");
     drop(core.ring);
-    assert_eq!(Arc::strong_count(message.batch.as_ref().unwrap()), 1);
+    assert_eq!(holders(), 1);
 }

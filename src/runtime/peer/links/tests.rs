@@ -212,7 +212,7 @@ fn a_server_that_starts_wakes_the_dialler_of_its_peer() {
 }
 
 #[test]
-fn a_wrong_secret_id_or_cluster_is_rejected_and_a_valid_peer_still_connects() {
+fn a_wrong_secret_or_cluster_is_rejected_and_a_valid_peer_still_connects() {
     let one = start(config(
         1,
         &[(2, 1), (3, 1)],
@@ -224,11 +224,6 @@ fn a_wrong_secret_id_or_cluster_is_rejected_and_a_valid_peer_still_connects() {
         secret("the wrong one, long enough"),
     ));
     let none = start(config(2, &[(1, one.port())], None));
-    let unknown = start(config(
-        9,
-        &[(1, one.port())],
-        secret("the right one, long enough"),
-    ));
     let mut other = config(3, &[(1, one.port())], secret("the right one, long enough"));
     other.run_id = 4;
     let (sender, come) = mpsc::channel();
@@ -239,7 +234,7 @@ fn a_wrong_secret_id_or_cluster_is_rejected_and_a_valid_peer_still_connects() {
     )
     .unwrap();
     let stray = Server { links, come };
-    for server in [&wrong, &none, &unknown, &stray, &one] {
+    for server in [&wrong, &none, &stray, &one] {
         server.no_link();
     }
     let right = start(config(
@@ -248,6 +243,18 @@ fn a_wrong_secret_id_or_cluster_is_rejected_and_a_valid_peer_still_connects() {
         secret("the right one, long enough"),
     ));
     assert!(belong_together(&mut one.link(), &mut right.link()));
+}
+
+#[test]
+fn an_unlisted_server_connects_only_with_the_secret() {
+    let shared = || secret("the right one, long enough");
+    let one = start(config(1, &[(2, 1)], shared()));
+    let unlisted = start(config(9, &[(1, one.port())], shared()));
+    assert!(belong_together(&mut one.link(), &mut unlisted.link()));
+
+    let one = start(config(1, &[(2, 1)], None));
+    start(config(9, &[(1, one.port())], None)).no_link();
+    one.no_link();
 }
 
 #[test]
