@@ -553,7 +553,10 @@ fn wait_for(new: &[u16], connection: &ClientConnection, deadline: Instant) -> Re
 /// Adds the remedy to a rejected reconfiguration.
 fn explained(error: CliError) -> CliError {
     let why = if error.is(Code::RECONFIG_DISABLED) {
-        "reconfiguration is disabled; set reconfigEnabled (features.reconfig) on all servers"
+        "reconfiguration is disabled. Edit the server list, or set features.reconfig \
+         (reconfigEnabled), in every server's configuration, and restart the servers one at a \
+         time. To replace a dead machine without an outage, first start the new one with the dead \
+         server's id, its own address in the list and an empty data directory"
     } else if error.is(Code::NO_AUTH) {
         "this needs the super user or write permission on /zookeeper/config; use --auth \
          digest:super:PASSWORD"

@@ -1,17 +1,21 @@
 """Follows the manual's eight steps on four clean machines, with the commands and files that the pages show, and compares the output.
 
 The machines boot systemd, so apt, ssh, systemctl, the units and Prometheus are the real ones. Only `STAND_INS` differ from the pages.
-A kazoo client holds a lock from the restart in step 7 to the end. `.ci/long manual` runs this.
+A kazoo client holds a lock from the restart in step 7 to the end. Then a dead machine is replaced under load, and the new
+ensemble is rebuilt and restored. `.ci/long manual` runs this.
 """
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
 
+import procedures
 import pytest
 import servers
-from machines import ENVIRONMENT, host, machines
+from drills import MOVE_ASIDE, RESTORE
+from machines import ENVIRONMENT, PACKAGING_WARNING, host, machines
 from path_examples import blocks, commands, path_pages, shows
 from wire import eventually
 
@@ -22,14 +26,16 @@ pytestmark = [
 ]
 
 SERVERS = ["zk1", "zk2", "zk3"]
-PLACES = {"every server": SERVERS, "all four machines": [*SERVERS, "ops"], "ops": ["ops"], "zk3": ["zk3"]}
+PLACES = {"every server": SERVERS, "all four machines": [*SERVERS, "ops"], "ops": ["ops"]}
+# The servers after the replacement.
+MEMBERS = ["zk1", "zk2", "zk4"]
 BARE_METAL = "docs/operating/bare-metal.md"
 
 STAND_INS = {
     # The programs and the package were built outside the machines, which have no compiler.
-    "cargo build --release -p falconer -p falconer-loadgen": "true",
+    ".ci/install release": "true",
     "cargo build --bin falconer": "true",
-    '"$(packaging/deb)"': "/root/built.deb",
+    "$(packaging/release x86_64 | grep 'deb$')": "/root/built.deb",
     # The loads are short and light, and their goals hold on any machine.
     "--seconds 60": "--seconds 1",
     "--duration 60s": "--duration 1s",
@@ -60,6 +66,16 @@ print("locked", flush=True)
 input()
 assert zk.retry(zk.exists, f"/app/lock/{lock.node}").ephemeralOwner == session == zk.client_id[0]
 print(zk.get("/app/db")[0].decode())
+"""
+
+WRITER = """
+import select, sys
+states, version, path = [], 0, zk.create("/app/writer-", sequence=True)
+zk.add_listener(states.append)
+print("writing", flush=True)
+while not select.select([sys.stdin], [], [], 0.02)[0]:
+    version = zk.set(path, b"load", version).version
+print(states)
 """
 
 
@@ -150,7 +166,8 @@ class Reader:
         machine, script, directory = self.adapt(place, f"echo $$ > /root/foreground; exec {command} > /root/terminal 2>&1")
         self.run("ops", ": > /root/terminal")
         self.first_terminal = subprocess.Popen(machine.command(script, directory), env=ENVIRONMENT)
-        eventually(lambda: shown.splitlines()[-1] in (machine.root / "root/terminal").read_text().splitlines(), within_s=90)
+        (ready,) = (line for line in shown.splitlines() if "serving clients on" in line)
+        eventually(lambda: ready in (machine.root / "root/terminal").read_text().splitlines(), within_s=90)
 
     def press_ctrl_c(self):
         if self.first_terminal:
@@ -167,19 +184,70 @@ def check_out(ops):
     shutil.copy(os.environ["FALCONER_PACKAGE"], ops.root / "root/built.deb")
 
 
-def hold_lock(ops):
-    """Starts the application of step 4, changed to take a lock and to keep it until it reads a line."""
+def start_application(ops, script, first_line, hosts=None):
+    """Starts the application of step 4, with `script` in place of its requests. It ends when it reads a line."""
     (application,) = (block.text for block in blocks("docs/operating/secure.md") if block.language == "python")
-    (ops.root / "root/holder.py").write_text(application.partition("zk.create")[0] + LOCK_HOLDER)
-    holder = subprocess.Popen(ops.command("python3 holder.py"), env=ENVIRONMENT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-    assert holder.stdout.readline() == "locked\n"
-    return holder
+    program = application.partition("zk.create")[0] + script
+    if hosts:
+        program = program.replace("zk1:2281,zk2:2281,zk3:2281", hosts)
+    command = ops.command(f"python3 -c {shlex.quote(program)}")
+    child = subprocess.Popen(command, env=ENVIRONMENT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    assert child.stdout.readline() == f"{first_line}\n"
+    return child
+
+
+def finish(application):
+    return application.communicate("\n", timeout=120)[0], application.returncode
+
+
+def wait_for_three_voters(reader):
+    """Returns the epoch."""
+    reader.type("ops", "falconer status", "Healthy: 3 servers are serving clients.\n...")
+    return re.search(r"epoch (\d+)", reader.last_output)[1]
+
+
+def replace_dead_machine(reader):
+    reader.run("zk3", "systemctl start falconer")
+    wait_for_three_voters(reader)
+    reader.run("ops", "falconer members lead 1")
+    epoch = wait_for_three_voters(reader)
+
+    writers = [start_application(reader.machines["ops"], WRITER, "writing", f"{name}:2281") for name in ("zk1", "zk2")]
+    reader.run("zk3", "ip link set eth0 down; systemctl stop falconer")
+    reader.follow("docs/operating/change-membership.md")
+    assert wait_for_three_voters(reader) == epoch
+    assert [finish(writer) for writer in writers] == [("[]\n", 0)] * 2
+
+
+def as_server_user(script):
+    return f"cd /; runuser -u falconer -- sh -ec {shlex.quote(script)}"
+
+
+def rebuild_from_survivor(reader):
+    reader.run("ops", f"falconer sync / --server zk1:2281; for server in {' '.join(MEMBERS)}; do ssh $server systemctl stop falconer; done")
+    reader.run("zk1", as_server_user(procedures.RECOVER))
+    move, add = procedures.blocks(reader.last_output)
+    reader.run("zk1", as_server_user(move) + "; systemctl start falconer")
+    for name in MEMBERS[1:]:
+        reader.run(name, as_server_user(procedures.DISCARD) + "; systemctl start falconer")
+    reader.run("ops", add)
+    wait_for_three_voters(reader)
+
+
+def restore_to_stopped_servers(reader):
+    reader.run("ops", "falconer backup saved; scp saved zk1:/tmp/; ssh zk1 chown falconer /tmp/saved")
+    for name in MEMBERS:
+        reader.run(name, "systemctl stop falconer; " + as_server_user(MOVE_ASIDE))
+    reader.run("zk1", as_server_user(RESTORE.replace("/backup/zk", "/tmp/saved").replace("zoo.cfg", "falconer.toml")))
+    for name in MEMBERS:
+        reader.run(name, "systemctl start falconer")
+    wait_for_three_voters(reader)
 
 
 @pytest.mark.time_limit(1500)
 def test_the_path_leads_from_clean_machines_to_production():
     try_it, hardware, deploy, secure, monitor, back_up, upgrade, outage = path_pages()
-    with machines([*SERVERS, "ops"]) as booted:
+    with machines([*SERVERS, "ops", "zk4"]) as booted:
         reader = Reader(booted)
         check_out(booted["ops"])
         for page in (try_it, hardware, deploy, BARE_METAL, secure, monitor, back_up):
@@ -189,12 +257,22 @@ def test_the_path_leads_from_clean_machines_to_production():
         # The next release is the same program in a package with a higher version.
         reader.run("ops", "dpkg-deb -R built.deb next; sed -i 's/^Version: .*/Version: 99/' next/DEBIAN/control")
         reader.run("ops", "dpkg-deb -Znone -b next built.deb")
-        holder = hold_lock(booted["ops"])
+        holder = start_application(booted["ops"], LOCK_HOLDER, "locked")
         reader.follow(upgrade)
-        for name in booted:
+        for name in PLACES["all four machines"]:
             reader.run(name, "dpkg -s falconer | grep -x 'Version: 99'")
-        reader.run("ops", "systemctl is-active falconer-backup; [ $(systemctl is-enabled falconer) = masked ]")
+        reader.run("ops", "systemctl is-active falconer-backup; [ $(systemctl is-active falconer) = inactive ]")
 
         reader.follow(outage)
-        assert (holder.communicate("\n", timeout=120)[0], holder.returncode) == ("host=db2\n", 0)
+        assert finish(holder) == ("host=db2\n", 0)
         assert reader.unused == set()
+
+        replace_dead_machine(reader)
+        rebuild_from_survivor(reader)
+        restore_to_stopped_servers(reader)
+        reader.type("ops", "falconer get /app/db", "host=db2")
+        for name in [*SERVERS, "zk4"]:
+            journal = booted[name].run("journalctl -o cat -t falconer")[1]
+            assert servers.SERVING in journal
+            complaints = [line for line in journal.splitlines() if PACKAGING_WARNING.search(line)]
+            assert not complaints, complaints

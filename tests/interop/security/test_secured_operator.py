@@ -200,6 +200,11 @@ def add_settings(site, lines):
     site.restart_in_turn()
 
 
+def disable_reconfiguration(site):
+    site.edit_configurations(lambda text: text.replace("features.reconfig = true\n", ""))
+    site.restart_in_turn()
+
+
 def wait_for_voters(client, ids):
     def voters():
         config = client.retry(client.get, "/zookeeper/config")[0].decode()
@@ -243,6 +248,7 @@ def start_fourth_server(site, listed_on):
 
 @SECURED
 def test_edited_lists_grow_and_shrink_the_ensemble(site):
+    disable_reconfiguration(site)
     with site.kazoo() as client:
         start_fourth_server(site, [*NAMES, "zk4"])
         site.restart_in_turn()
@@ -265,7 +271,6 @@ def test_the_members_command_changes_the_ensemble(site):
     def members(change):
         return printed("change-membership", f"falconer members {change}").replace(";2181", "").replace(" 5", " 4")
 
-    add_settings(site, "features.reconfig = true")
     start_fourth_server(site, ["zk4"])
     changes = {"add '4": [1, 2, 3, 4], "demote": [1, 2, 3], "promote": [1, 2, 3, 4]}
     with site.kazoo() as client:
@@ -275,7 +280,7 @@ def test_the_members_command_changes_the_ensemble(site):
             wait_for_voters(client, voters)
 
         site.run("ops", "falconer members remove 4")
-        site.run("ops", members("replace"))
+        site.run("ops", members("replace 2"))
         wait_for_voters(client, [1, 3, 4])
         assert b";" not in client.get("/zookeeper/config")[0], "Curator would move to this client port"
 
@@ -283,6 +288,25 @@ def test_the_members_command_changes_the_ensemble(site):
         site.run("zk4", "systemctl restart falconer")
         site.run("ops", "until falconer status --can-stop 3; do sleep 1; done; ssh zk3 systemctl stop falconer")
         client.retry(client.set, "/app/db", b"replaced")
+
+
+@SECURED
+def test_without_reconfiguration_the_refusal_leads_to_a_replacement(site):
+    disable_reconfiguration(site)
+    site.servers["zk3"].kill()
+    site.leader()
+    advice = site.run("ops", printed("change-membership", "falconer members replace 3"), code=1)
+    assert "first start the new one with the dead server's id" in " ".join(advice.split())
+
+    site.add_machine("zk4")
+    site.edit_configurations(lambda text: text.replace(site.adapt('"zk3"'), site.adapt('"zk4"')), ["zk1", "zk2", "zk4"])
+    site.edit_configurations(lambda text: text.replace("server.id = 4", "server.id = 3"), ["zk4"])
+    site.run("zk4", "systemctl start falconer")
+    site.run("ops", "until falconer status --ready --server zk4:2281; do sleep 1; done")
+    for number in (1, 2):
+        site.run("ops", f"until falconer status --can-stop {number}; do sleep 1; done; ssh zk{number} systemctl restart falconer")
+        site.run("ops", f"until falconer status --ready --server zk{number}:2281; do sleep 1; done")
+    eventually(lambda: "zk4:2888" in site.attempt("ops", "falconer get /zookeeper/config")[1], WAIT_S, every_s=0.5)
 
 
 # ---- disasters
@@ -299,9 +323,10 @@ def assert_is_recovered(site, client, before):
 
 
 @SECURED
-@pytest.mark.parametrize("reconfig", ["false", "true"])
+@pytest.mark.parametrize("reconfig", [False, True])
 def test_the_ensemble_is_rebuilt_from_a_survivor(site, reconfig):
-    add_settings(site, f"features.reconfig = {reconfig}")
+    if not reconfig:
+        disable_reconfiguration(site)
     with site.kazoo() as client:
         before = client.set("/app/db", b"before")
         site.run("ops", "falconer sync / --server zk1:2281")
@@ -314,7 +339,7 @@ def test_the_ensemble_is_rebuilt_from_a_survivor(site, reconfig):
         assert site.servers["zk2"].wait(WAIT_S) == 3
         for name in ("zk2", "zk3"):
             site.run(name, procedures.DISCARD + "systemctl start falconer")
-        if reconfig == "true":
+        if reconfig:
             site.run("ops", re.search(r"falconer members add [^`\n]*", advice)[0])
         assert_is_recovered(site, client, before)
 

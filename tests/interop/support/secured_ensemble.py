@@ -218,9 +218,9 @@ class SecuredEnsemble:
         server = self.servers[machine]
         if verb == "reload":
             server.child.send_signal(signal.SIGHUP)
-        if verb in ("stop", "restart"):
+        if verb == "stop" or (verb == "restart" and server.alive()):
             assert server.terminate()[0] == 0
-        if verb in ("enable", "start", "restart"):
+        if verb in ("start", "restart"):
             server.config = self.file(machine, "/etc/falconer/falconer.toml")
             server.spawn()
 
