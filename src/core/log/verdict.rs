@@ -200,10 +200,15 @@ fn is_unused<D: Disk>(disk: &D, found: &RecoveredLog) -> bool {
         return false;
     }
 
-    found.pending(disk, Zxid::ZERO).is_ok_and(|batches| {
-        let mut txns = batches.iter().flat_map(|batch| batch.txns());
-        txns.all(|txn| leaves_nothing(&txn.op))
-    })
+    let mut is_unused = true;
+    let replayed = found.replay_after(
+        disk,
+        Zxid::ZERO,
+        found.tail.zxid,
+        |batch| is_unused = is_unused && batch.txns().all(|txn| leaves_nothing(&txn.op)),
+        |_, _| (),
+    );
+    replayed.is_ok() && is_unused
 }
 
 /// Returns whether the transaction changes no node, and names no other server.

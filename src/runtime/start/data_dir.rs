@@ -83,7 +83,10 @@ pub(super) fn recover(
                 offset: 0,
                 errno,
             })?;
-            return format(disk, config, is_new);
+            let mut fresh = format(disk, config, is_new)?;
+            // Clients have seen the zxids of the discarded epochs, and accept no lower ones.
+            fresh.superblock.promised_epoch = superblock.map_or(0, |old| old.promised_epoch);
+            return Ok(fresh);
         }
         Verdict::Quarantine(flaw) => {
             let damage = inspected.err().and_then(|error| error.damage());

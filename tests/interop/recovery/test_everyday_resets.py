@@ -9,6 +9,7 @@ import pytest
 import servers
 import wire
 from directories import read, until, wait_for_service, wait_for_voters, write
+from sessions import end, kazoo_client
 
 pytestmark = pytest.mark.falconer_only("reads Falconer's log and status")
 
@@ -49,6 +50,33 @@ def test_servers_that_have_run_alone_without_writes_found_an_ensemble():
         nodes = write(ensemble.start().servers[0], "first")
         assert [read(server) for server in ensemble.servers] == [nodes] * 3
         assert list(ensemble.home.glob("*/data/damaged*")) == []
+
+
+def test_a_client_of_a_discarded_directory_gets_a_new_session():
+    with three() as ensemble:
+        first = ensemble.servers[0]
+        clients = []
+        run_alone(first, read)
+        run_alone(first, lambda server: clients.append(kazoo_client(server)) or clients[0].exists("/"))
+        ensemble.start()
+        until(ensemble.logs, lambda: clients[0].connected)
+        assert clients[0].retry(clients[0].create, "/after") == "/after"
+        end(clients[0])
+
+
+@pytest.mark.parametrize("runs", [1, 2, 4])
+def test_a_server_that_has_run_alone_joins_an_ensemble_of_any_epoch(runs):
+    with three() as ensemble:
+        wait_for_voters(ensemble.start())
+        nodes = write(ensemble.leader(), "kept")
+        replaced = next(server for server in ensemble.servers if server is not ensemble.leader())
+        replaced.kill()
+        my_id = (replaced.data_dir / "myid").read_text()
+        shutil.rmtree(replaced.data_dir)
+        for _ in range(runs):
+            run_alone(replaced, read)
+        (replaced.data_dir / "myid").write_text(my_id)
+        assert read(wait_for_service(replaced.spawn())) == nodes
 
 
 def test_the_one_server_with_writes_keeps_them():
