@@ -328,6 +328,7 @@ impl Sequencer {
         // Clients were disconnected. Their latest requests must not be executed without the earlier
         // ones.
         self.cx.abandon_in_flight();
+        self.finish_withdrawal();
         // The skipped transactions may have upgraded and closed any local session.
         self.local.end_all(&mut self.cx);
         self.cx.zab.installed(pointer, now_ms);
