@@ -73,10 +73,19 @@ impl CreateArgs {
             AnonymousWriter::OtherSession
         };
         parents.create_with(connection, anonymous, |session, parent_acl| {
+            let mut created = Vec::new();
             if !parents.paths().is_empty() {
-                create_parents_with(session, &full_path, parent_acl.list())?;
+                created = create_parents_with(session, &full_path, parent_acl.list())?;
             }
-            self.create_node(session, path, data)
+            let node = self.create_node(session, path, data);
+            if node.is_err() {
+                // Their final ACL may keep this client from trying again, or from deleting them.
+                for parent in created.iter().rev() {
+                    let path = parent.as_str().into();
+                    let _ = session.call(&Request::Delete { path, version: 0 }, parent);
+                }
+            }
+            node
         })
     }
 

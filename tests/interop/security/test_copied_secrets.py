@@ -310,6 +310,12 @@ def test_an_open_node_gets_open_parents(source, target):
     assert [acl for _, acl in target.nodes(root).values()] == [OPEN_ACL_UNSAFE] * 9
 
 
+def test_a_failed_create_leaves_no_protected_parents(make_server):
+    create = [servers.BINARY, "create", "--server", make_server({}).start().hosts, "-p", "/t/v/n", "x", "ip:10.0.0.1:r"]
+    assert subprocess.run([*create, "-t", "0"]).returncode == 1
+    assert subprocess.run(create).returncode == 0
+
+
 def test_new_parents_are_protected_without_a_temporary_identity(make_server):
     """A server may refuse digests, and an ephemeral node needs the shell's own session."""
     server = make_server({"DigestAuthenticationProvider.enabled": "false"}).start()
