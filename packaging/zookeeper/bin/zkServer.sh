@@ -9,10 +9,16 @@ if [[ ${1:-} = --config && $# -ge 2 ]]; then
     ZOOCFGDIR=$2
     shift 2
 fi
+script_dir=${ZOOCFGDIR:-/conf}
 read_env_scripts ZOOCFGDIR ZOOCFG ZOOPIDFILE ZOO_LOG_DIR
 action=${1:-}
 config=${2:-${ZOOCFG:-zoo.cfg}}
 [[ $config = */* ]] || config=${ZOOCFGDIR:-/conf}/$config
+# The server reads only the scripts beside its configuration.
+if [[ ! ${config%/*} -ef $script_dir ]]; then
+    ZOOCFGDIR=$script_dir read_env_scripts SERVER_JVMFLAGS JVMFLAGS
+    export SERVER_JVMFLAGS JVMFLAGS
+fi
 serve=(falconer serve "$config" --profile "$lib/defaults.toml")
 
 load() {

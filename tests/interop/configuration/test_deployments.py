@@ -152,6 +152,17 @@ def test_the_scripts_use_the_variables_of_an_environment_script(make_server, scr
     assert not (server.home / "server.pid").exists()
 
 
+def test_a_script_that_moves_the_configuration_keeps_its_protections(make_server, tmp_path):
+    server = make_server({})
+    server.write_config(server.settings)
+    flags = "-Dzookeeper.enforce.auth.enabled=true -Dzookeeper.enforce.auth.schemes=digest"
+    (tmp_path / "zookeeper-env.sh").write_text(f'ZOOCFGDIR={server.home}\nSERVER_JVMFLAGS="{flags}"\n')
+    path = f"{servers.ROOT}/packaging/zookeeper/bin:{servers.BINARY.parent}:{os.environ['PATH']}"
+    server.falconer_command = lambda: ["env", f"PATH={path}", f"ZOOCFGDIR={tmp_path}", "zkServer.sh", "start-foreground"]
+    anonymous = subprocess.run([servers.BINARY, "ls", "/", "--server", server.start().hosts], capture_output=True, text=True)
+    assert anonymous.returncode != 0 and "authentication" in anonymous.stderr.lower()
+
+
 def test_a_server_behind_nat_is_pointed_to_the_setting(make_server):
     # The server fails to bind this address, and so sends nothing.
     server = make_server({"server.1": "192.0.2.1:2888:3888", "standaloneEnabled": "false", "admin.enableServer": "false"})

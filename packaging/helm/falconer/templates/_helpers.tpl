@@ -65,7 +65,10 @@ such setting, so serve.sh adds it to the configuration from settings.toml.
 {{- if eq $key "sasl.super_password" -}}
 {{- $_ := set $files "settings.toml" (printf "%s = %s\n" $key (toRawJson $value) | b64enc) -}}
 {{- else if and (hasSuffix "password" $key) $value -}}
-{{- $_ := set $files $key (toString $value | b64enc) -}}
+{{- if not (kindIs "string" $value) -}}
+{{- fail (printf "settings.%s must be in quotes" $key) -}}
+{{- end -}}
+{{- $_ := set $files $key (b64enc $value) -}}
 {{- end -}}
 {{- end -}}
 {{- toJson $files -}}
