@@ -1,6 +1,5 @@
 //! Injects the plan's faults, restarts servers afterwards, and heals everything at the end.
 
-use falconer_core::log::verdict::{Peers, Verdict};
 use super::*;
 use crate::damage;
 use crate::faulty_peer;
@@ -8,6 +7,7 @@ use crate::preload::SimPreload;
 use crate::process::SimThread;
 use crate::request::ReconfigSpec;
 use falconer_core::log::recovery::RecoveredLog;
+use falconer_core::log::verdict::{Peers, Verdict};
 use falconer_core::pipeline::{ANSWERS_MS, LoadError};
 use falconer_core::testing::disk::DiskFault;
 use falconer_core::zab::voters::members_in;
@@ -754,7 +754,11 @@ impl World {
         let mut preload = None;
         let opened = match (fails, settings.members.is_some()) {
             (None, is_member) => {
-                let peers = if is_member { Peers::Listed } else { Peers::None };
+                let peers = if is_member {
+                    Peers::Listed
+                } else {
+                    Peers::None
+                };
                 match SimPreload::inspect(&machine.disk, peers, &mut preload) {
                     // The checker cannot forget the sessions of a directory that is discarded.
                     (Verdict::Use | Verdict::Repair | Verdict::Discard, Ok(found)) => {
