@@ -80,7 +80,7 @@ pub fn prepare<D: Disk>(disk: &D, segment_bytes: u64) -> Result<(), RecoveryErro
             });
         }
     }
-    check_no_foreign_files(disk)?;
+    check_no_foreign_files(disk, segment_bytes)?;
     create_format_marker(disk).map_err(|e| io(disk, FORMAT_MARKER, 0, e))?;
     for slot in 0..SLOTS_AT_FORMAT {
         segment::prepare(disk, slot, segment_bytes)
@@ -142,19 +142,32 @@ fn create_format_marker<D: Disk>(disk: &D) -> Result<(), Errno> {
     disk.sync_names()
 }
 
-fn check_no_foreign_files<D: Disk>(disk: &D) -> Result<(), RecoveryError> {
-    let names = disk.list().map_err(|e| io(disk, "", 0, e))?;
+fn check_no_foreign_files<D: Disk>(disk: &D, segment_bytes: u64) -> Result<(), RecoveryError> {
+    let mut names = disk.list().map_err(|e| io(disk, "", 0, e))?;
     if names.iter().any(|name| name == FORMAT_MARKER) {
         return Ok(());
     }
-    match names
-        .iter()
-        .find(|name| slot_of(name).is_some() || snapshot::zxid_of(name).is_some())
-    {
-        Some(name) => Err(RecoveryError::Foreign {
+    names.retain(|name| slot_of(name).is_some() || snapshot::zxid_of(name).is_some());
+    match &names[..] {
+        [] => Ok(()),
+        // `rm -rf data/*` misses a segment that a stopping server has only just created.
+        [name] if is_preallocation(disk, name, segment_bytes) == Ok(true) => Ok(()),
+        [name, ..] => Err(RecoveryError::Foreign {
             path: disk.path(name),
             what: "an unknown server or program: the directory has no superblock",
         }),
-        None => Ok(()),
     }
+}
+
+/// Returns whether the file is a segment that a running server has added, and never used.
+fn is_preallocation<D: Disk>(disk: &D, name: &str, segment_bytes: u64) -> Result<bool, Errno> {
+    let is_added = slot_of(name).is_some_and(|slot| slot >= SLOTS_AT_FORMAT);
+    let Some(file) = disk.open(name)?.filter(|_| is_added) else {
+        return Ok(false);
+    };
+    if disk.len(&file)? != segment_bytes {
+        return Ok(false);
+    }
+    let start = segment::read_start(disk, name)?;
+    Ok(start.is_some_and(|blocks| blocks.iter().all(|byte| *byte == 0)))
 }

@@ -8,7 +8,7 @@ import drills
 import pytest
 import servers
 import wire
-from directories import read, until, wait_for_service, wait_for_voters, write
+from directories import read, until, wait_for_segments, wait_for_service, wait_for_voters, write
 from sessions import end, kazoo_client
 
 pytestmark = pytest.mark.falconer_only("reads Falconer's log and status")
@@ -25,13 +25,29 @@ def three(**settings):
 
 @pytest.mark.parametrize("reset", ["rm -rf data/*", "rm -rf data", "mv data data.old"])
 def test_a_reset_that_does_not_wait_for_the_exit_starts_empty(make_server, reset):
-    server = make_server({}).start()
+    server = wait_for_segments(make_server({}).start())
     write(server, "before")
     subprocess.run(["sh", "-ec", f"kill {server.pid}; {reset}"], cwd=server.home, check=True)
     server.wait()
 
     assert list(server.home.glob("data/*")) + list(server.home.glob("*.acknowledged")) == []
     assert read(server.start()) == set()
+
+
+@pytest.mark.parametrize("missed", ["log.0002", "log.0003"])
+def test_a_reset_that_misses_a_new_segment_starts_empty(make_server, missed):
+    """The shell lists the files of `data/*` before a young server has preallocated all its segments."""
+    server = wait_for_segments(make_server({}).start())
+    write(server, "before")
+    server.terminate()
+    for path in server.data_dir.iterdir():
+        if path.name != missed:
+            path.unlink()
+
+    assert read(server.start()) == set()
+    nodes = write(wait_for_segments(server), "after")
+    server.kill()
+    assert read(server.start()) == nodes
 
 
 def run_alone(server, use):

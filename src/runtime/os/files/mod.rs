@@ -254,7 +254,7 @@ impl Disk for FileDisk {
         if role == FileRole::Superblock && self.expected_superblock().is_some() {
             self.note_deletion(name.into());
         }
-        if !self.may_create(role) {
+        if !self.may_create(role) || self.is_being_emptied() {
             return Err(Errno::ENOSPC);
         }
         let flags = self.flags_for(name) | OFlags::CREATE | OFlags::EXCL;

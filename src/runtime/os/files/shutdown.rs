@@ -10,7 +10,7 @@ use super::locked::LockedDirectory;
 use super::{FileDisk, ReadOnlyDisk};
 use falconer_core::log::disk::Disk;
 use falconer_core::log::is_data_file;
-use falconer_core::log::superblock::Superblock;
+use falconer_core::log::superblock::{self, Superblock};
 use std::sync::atomic::Ordering;
 
 impl FileDisk {
@@ -24,6 +24,11 @@ impl FileDisk {
     /// Returns whether the server must leave missing files missing.
     pub(super) fn ignores_changes(&self) -> bool {
         self.ignores_changes.load(Ordering::Acquire)
+    }
+
+    /// Returns whether a new file would be all that remains of the data.
+    pub(super) fn is_being_emptied(&self) -> bool {
+        self.ignores_changes() && !self.data_dir().contains(superblock::FILE_NAME)
     }
 
     /// Makes the last check of a run, so that the log and the next start know of a change that came
