@@ -22,7 +22,8 @@ from wire import eventually
 @pytest.fixture(scope="module", params=["falconer", pytest.param("zookeeper", marks=pytest.mark.needs("zookeeper"))])
 def cli(request, tmp_path_factory):
     """A server of the kind, and a function that runs a line of shell with `falconer` talking to it."""
-    server = servers.Server(settings={"tickTime": 500, "4lw.commands.whitelist": "*"}, apache=request.param == "zookeeper").start()
+    settings = {"tickTime": 500, "4lw.commands.whitelist": "*", "enforceQuota": "true"}
+    server = servers.Server(settings=settings, apache=request.param == "zookeeper").start()
     folder = tmp_path_factory.mktemp("cli")
     yield Cli(server, folder)
     server.remove()

@@ -155,7 +155,9 @@ def test_the_status_says_that_the_servers_belong_to_different_clusters(site):
     for number in (1, 2, 3):
         site.restart(number, 0)
         site.wait_for(number)
-        end(kazoo_client(site.servers[number]))
+        client = kazoo_client(site.servers[number])
+        client.create("/data")
+        end(client)
     site.roll((1, 2, 3), 3)
     for number in (1, 3):
         until("it names both peers", lambda n=number: advice(site, n).count("is running, but it") == 2)

@@ -390,7 +390,7 @@ def test_an_ensemble_serves_every_write_or_none(title, path, count):
 
 @pytest.mark.sample(command="mv backup other; mkdir backup")
 @pytest.mark.parametrize("command", ["mv backup other; mkdir backup", "mv backup other", "rm backup/*.changes; ln -s backup other"])
-def test_a_continuous_backup_stays_complete_in_its_directory(make_server, command):
+def test_a_continuous_backup_stays_complete_when_its_directory_changes(make_server, command):
     server = make_server({"admin.serverPort": (port := servers.free_port())}).start()
     output = server.home / "backup.log"
     words = ["backup", "--follow", server.home / "backup", "--http", f"http://127.0.0.1:{port}", "--token-file", server.data_dir / "token"]
@@ -406,9 +406,9 @@ def test_a_continuous_backup_stays_complete_in_its_directory(make_server, comman
     finally:
         backup.terminate()
     assert backup.wait() == 0 and "/proc/" not in output.read_text(), output.read_text()
-    if "mkdir" in command:
-        assert list((server.home / "backup").iterdir()) == []
 
+    # A new directory at the path gets a backup of its own.
+    current = "backup" if "mkdir" in command else "other"
     restored = make_server({})
-    falconer("restore", server.home / "other", "--data-dir", restored.data_dir)
+    falconer("restore", server.home / current, "--data-dir", restored.data_dir)
     assert read(restored.start()) == nodes

@@ -16,8 +16,10 @@ pytestmark = [pytest.mark.falconer_only("compares with Falconer's own releases")
 
 SETTINGS = {**release.SETTINGS, "znode.container.checkIntervalMs": 200}
 QUOTA_EXCEEDED = -125
-# The changelog has the upgrade step.
+# The changelog has the upgrade steps.
 REMOVED_SETTINGS = {"tuning.apply_threads"}
+EXPORT = "mkdir exported && falconer export --from restored --to exported"
+UPGRADED_COMMANDS = {EXPORT: f"{EXPORT} --extended-types"}
 VERSIONS = sorted(path for path in release.RELEASES.iterdir() if path.is_dir())
 SINCE_0_4_0 = pytest.mark.parametrize("fixtures", VERSIONS[3:], ids=lambda path: path.name)
 
@@ -76,7 +78,8 @@ def test_settings_take_effect(interface, tmp_path):
 @pytest.mark.parametrize("name", release.OBSERVERS)
 def test_exit_codes_routes_fields_and_metrics_remain(interface, name):
     observed = release.OBSERVERS[name]()
-    missing = {subject: sorted(set(facts) - observed[subject]) for subject, facts in interface[name].items()}
+    expected = {UPGRADED_COMMANDS.get(subject, subject): facts for subject, facts in interface[name].items()}
+    missing = {subject: sorted(set(facts) - observed[subject]) for subject, facts in expected.items()}
     assert {subject: facts for subject, facts in missing.items() if facts} == {}
 
 

@@ -208,6 +208,9 @@ def copy_volume(server):
 def restore_volume(server):
     shutil.rmtree(server.data_dir)
     (server.home / "copy").rename(server.data_dir)
+    # A server recognises what `cp -a` has copied. A volume snapshot leaves no such trace.
+    for segment in server.data_dir.glob("log.*"):
+        segment.touch()
 
 
 def accepts(port):

@@ -92,5 +92,5 @@ def test_the_text_log_escapes_paths_and_acls(make_server):
     assert request(server, "PUT", f"/api/node{query}", token(server), b"x").status == 200
     acl = [{"scheme": "digest", "id": f"{TITLE}\nforged:hash", "perms": 1}]
     assert request(server, "PUT", f"/api/acl{query}", token(server), json.dumps(acl)).status == 200
-    assert f"sets /{ESCAPED_NAME} to 1 bytes" in server.log() and f"digest:{ESCAPED_TITLE}\\nforged:hash" in server.log()
+    assert f"sets /{ESCAPED_NAME} to 1 bytes" in server.log() and f"digest:{ESCAPED_TITLE}\\nforged:x:r" in server.log()
     assert server.log().replace("\n", "").isprintable()

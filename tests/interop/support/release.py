@@ -92,7 +92,7 @@ SESSION = [
     "falconer delete -r /loaded --json",
     "falconer restore backup --data-dir restored --json",
     "falconer recover --show --data-dir restored",
-    "mkdir exported && falconer export --from restored --to exported",
+    "mkdir exported && falconer export --from restored --to exported --extended-types",
     "falconer import --from exported --data-dir imported --accept-doubts",
     "falconer doctor --seconds 1 --data-dir missing --json",
     "falconer certs init --dir certs && falconer certs add server --host localhost --dir certs && test -s certs/server.pem",
