@@ -16,6 +16,7 @@ use crate::side::{Side, parse_side};
 use crate::spec::{OperationKind, WorkloadSpec};
 use crate::unused_flags::NOT_FOR_TRACES;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use falconer_client::blocking::error::CliError;
 use falconer_client::blocking::tls_options::{CredentialOptions, TlsOptions};
 use falconer_host::duration::parse_duration;
 use falconer_wire::acl_text;
@@ -60,7 +61,7 @@ impl Arguments {
             Some(_) => return Ok(arguments),
         };
         if !is_comparison {
-            target.security = Security::of(target).map_err(|error| error.to_string())?;
+            target.security = target.load_security().map_err(|error| error.to_string())?;
         }
         target.apply_chroot()?;
         crate::acl::set_default(target.acl.as_ref());
@@ -712,6 +713,11 @@ fn host(text: &str) -> Result<String, &'static str> {
 }
 
 impl TargetArgs {
+    /// Reads the files that the options name.
+    pub(crate) fn load_security(&self) -> Result<Security, CliError> {
+        Security::of(&self.servers, &self.tls, &self.credentials)
+    }
+
     /// Prefixes the root with the chroot of `--server`. No request leaves the root.
     fn apply_chroot(&mut self) -> Result<(), String> {
         let (last, others) = self.servers.split_last().expect("--server has a default");

@@ -10,7 +10,6 @@ use crate::plan::RunPlan;
 use crate::progress::ProgressDisplay;
 use crate::report::Report;
 use crate::run::{run_once, spec_of};
-use crate::security::Security;
 use clap::Parser;
 use falconer_client::Password;
 use std::error::Error;
@@ -122,7 +121,7 @@ fn options(job: &Job) -> Result<(TargetArgs, LoadArgs), Box<dyn Error>> {
         disk: None,
         ..target
     };
-    target.security = Security::of(&target)?;
+    target.security = target.load_security()?;
     let load = LoadArgs {
         rate: job.rates.as_ref().map(|steps| {
             steps

@@ -78,7 +78,6 @@ use progress::ProgressDisplay;
 use report::compare::{self, SideReports};
 use report::{MemoryUnit, Report};
 use run::{environment, run_once, spec_of};
-use security::Security;
 use spec::WorkloadSpec;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -393,8 +392,9 @@ fn target_of(
         server_pids: side.pid.into_iter().collect(),
         ..options.target.clone()
     };
-    target.security =
-        Security::of(&target).map_err(|error| PlanError::Refused(error.to_string()))?;
+    target.security = target
+        .load_security()
+        .map_err(|error| PlanError::Refused(error.to_string()))?;
     Ok(target)
 }
 

@@ -1,10 +1,10 @@
 //! TLS and credentials for the connections to the servers.
 
-use crate::args::TargetArgs;
 use crate::output::warn;
 use crate::server::Server;
 use falconer_client::blocking::error::CliError;
 use falconer_client::blocking::login::{split_auth, start_sasl};
+use falconer_client::blocking::tls_options::{CredentialOptions, TlsOptions};
 use falconer_client::{ClientStream, Password, SaslLogin, SessionError, SessionMachine};
 use rustls::ClientConfig;
 use std::io::{self, Read, Write};
@@ -20,12 +20,16 @@ pub(crate) struct Security {
 }
 
 impl Security {
-    /// Builds the settings for the servers of `target`, from its options and the file that they
+    /// Builds the settings for `servers`, from the options and the file that they
     /// name. As in every client command, a file's passwords go only to the hosts that it lists.
-    pub(crate) fn of(target: &TargetArgs) -> Result<Security, CliError> {
-        let mut access = target.tls.named_access()?;
-        target.credentials.apply(&mut access);
-        let names: Vec<String> = target.servers.iter().map(Server::name).collect();
+    pub(crate) fn of(
+        servers: &[Server],
+        tls: &TlsOptions,
+        credentials: &CredentialOptions,
+    ) -> Result<Security, CliError> {
+        let mut access = tls.named_access()?;
+        credentials.apply(&mut access);
+        let names: Vec<String> = servers.iter().map(Server::name).collect();
         let (permitted, withheld) = access.for_servers(&names.join(","));
         if let Some(withheld) = withheld {
             warn(withheld);

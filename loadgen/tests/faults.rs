@@ -157,16 +157,11 @@ impl Store {
         } else {
             &node.now
         };
-        let foreign = self
-            .nodes
-            .iter()
-            .rev()
-            .find(|(other, _)| *other != path)
-            .expect("there are many");
+        let foreign = || self.nodes.iter().rev().find(|(other, _)| *other != path);
         write_buffer(
             body,
             Some(if fault == Fault::ForeignData {
-                &foreign.1.now.data
+                &foreign().expect("there are many").1.now.data
             } else {
                 &value.data
             }),

@@ -8,13 +8,13 @@
 use crate::audit::AuditLog;
 use crate::channel::atomic::Padded;
 use crate::channel::mesh::SleepFlag;
-use crate::event_loop::ReceiveBudget;
 use crate::os::listener::ConnectionRegistry;
 use crate::os::sys::{self, Waker};
 use crate::peer::links::{PeerConnector, PeerLink};
 use crate::peer::queries::PeerQueryMessage;
 use crate::peer::send_thread::SendResult;
 use crate::progress::LoadProgress;
+use crate::receive_window::ReceiveBudget;
 use crate::resources::ResourcePlan;
 use crate::ring::IoRing;
 use crate::thread_load::ThreadMonitor;

@@ -32,6 +32,7 @@ mod peer;
 mod preload;
 mod probe;
 mod progress;
+mod receive_window;
 mod records;
 mod repair;
 pub mod resources;

@@ -6,5 +6,3 @@ mod report;
 pub(crate) mod shard;
 mod sockets;
 mod wake_window;
-
-pub(crate) use sockets::ReceiveBudget;

@@ -9,15 +9,11 @@
 //! socket with unread bytes resets the connection and may destroy a response in transit. A
 //! descriptor is closed only after all operations on it have completed.
 
-mod receive_window;
-
-pub(crate) use receive_window::ReceiveBudget;
-
 use crate::os::sys;
+use crate::receive_window::{ReceiveBudget, ReceiveWindow};
 use crate::ring::{IoRing, SocketToken};
 use falconer_core::conn_id::ConnId;
 use falconer_wire::limits::SMALL_SHARE;
-use receive_window::ReceiveWindow;
 use socket2::SockRef;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Shutdown};

@@ -62,7 +62,7 @@ impl ReceiveBudget {
 }
 
 /// The receive buffer of one socket.
-pub(super) struct ReceiveWindow {
+pub(crate) struct ReceiveWindow {
     budget: Arc<ReceiveBudget>,
     initial_buffer_bytes: u64,
     /// What the buffer takes from the budget.
@@ -77,7 +77,7 @@ pub(super) struct ReceiveWindow {
 
 impl ReceiveWindow {
     /// Takes over the buffer of a new socket. Returns `None` if the kernel is older than Linux 5.15.
-    pub(super) fn new(socket: &OwnedFd, budget: &Arc<ReceiveBudget>) -> Option<ReceiveWindow> {
+    pub(crate) fn new(socket: &OwnedFd, budget: &Arc<ReceiveBudget>) -> Option<ReceiveWindow> {
         let initial_buffer_bytes = SockRef::from(socket).recv_buffer_size().ok()? as u64;
         sys::stop_receive_autotuning(socket).ok()?;
         Some(ReceiveWindow {
@@ -93,7 +93,7 @@ impl ReceiveWindow {
 
     /// Counts input, and returns whether the window has grown.
     #[inline]
-    pub(super) fn on_received(&mut self, socket: &OwnedFd, bytes: usize) -> bool {
+    pub(crate) fn on_received(&mut self, socket: &OwnedFd, bytes: usize) -> bool {
         self.unchecked_bytes += bytes as u64;
         self.unchecked_bytes >= CHECK_BYTES_MIN.max(self.window_bytes / 16) && self.check(socket)
     }
@@ -126,7 +126,7 @@ impl ReceiveWindow {
     ///
     /// The client may still send what the larger window allowed. The kernel drops what exceeds the
     /// buffer, and TCP sends it again, so a busy socket shrinks only if memory is running out.
-    pub(super) fn review(&mut self, socket: &OwnedFd, is_paused: bool) -> bool {
+    pub(crate) fn review(&mut self, socket: &OwnedFd, is_paused: bool) -> bool {
         let needed_bytes = std::mem::take(&mut self.needed_bytes);
         let is_unused = !is_paused && needed_bytes < self.window_bytes / 4;
         let total_bytes = self.budget.total_bytes();
