@@ -19,6 +19,8 @@ from dataclasses import dataclass
 
 import servers
 from directories import read, write
+from kazoo.exceptions import KazooException
+from kazoo.handlers.threading import KazooTimeoutError
 from old_releases import run_release
 
 THIS_BUILD, LAST_RELEASE, ZOOKEEPER = "this build", "0.7.0", "ZooKeeper"
@@ -137,7 +139,10 @@ def play(name: str, kind: str, waits: bool) -> str:
         if not start(members, kind):
             return NO_SERVICE
 
-        written = write(members[0], "before") | take_steps(scene, members, waits)
+        try:
+            written = write(members[0], "before") | take_steps(scene, members, waits)
+        except (KazooException, KazooTimeoutError):
+            return NO_SERVICE
         for server in members:
             server.wait()
         if not start(members[:-1] if scene.has_dead_peer else members, kind):
