@@ -5,7 +5,6 @@ use falconer_core::acl::AuthConfig;
 use falconer_core::prepare::PrepareConfig;
 use falconer_core::sequencer::{ReapConfig, SequencerConfig};
 use falconer_core::shard::{Shard, ShardConfig};
-use falconer_core::tree::TreeState;
 use falconer_solo::{SoloClient, SoloConfig, SoloServer};
 use falconer_wire::limits::{OUTPUT_BYTES_MAX, PENDING_REQUESTS_MAX, SUBMITS_BYTES_MAX};
 
@@ -94,7 +93,7 @@ fn check_shard(shard: &mut Shard) {
             "the output buffer exceeds its bound"
         );
     }
-    let figures = shard.stats();
+    let figures = shard.report();
     assert_eq!(
         (figures.unparsed_bytes, figures.queued_bytes),
         (unparsed, queued),

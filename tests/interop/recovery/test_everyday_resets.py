@@ -119,6 +119,35 @@ def test_a_node_that_was_deleted_again_still_counts_as_data():
         until(first.log, lambda: "both have data" in first.log() + second.log())
 
 
+@pytest.mark.needs("root")
+@pytest.mark.time_limit(120)
+def test_the_status_names_the_remedy_after_a_mount_over_every_directory(mount_namespace):
+    def run(server, command):
+        subprocess.run([*mount_namespace, "sh", "-ec", f"cd {server.home}; {command}"], check=True)
+
+    def restart(between):
+        for server in ensemble.servers:
+            server.terminate()
+        for server in ensemble.servers:
+            run(server, between)
+            server.spawn()
+
+    with three() as ensemble:
+        for server in ensemble.servers:
+            server.prefix = mount_namespace
+            server.flags += ["--id", server.home.name]
+        wait_for_voters(ensemble.start())
+        nodes = write(ensemble.leader(), "kept")
+        for server in ensemble.servers:
+            run(server, "mkdir empty; mount --bind empty data")
+
+        restart("true")
+        advice = drills.wait_for_status(ensemble.servers[0], "undo the move or mount")
+        assert "restore" not in advice and "quarantine" not in advice
+        restart("umount data")
+        assert [read(wait_for_service(server)) for server in ensemble.servers] == [nodes] * 3
+
+
 @pytest.mark.time_limit(120)
 def test_a_copy_that_is_put_back_elects_no_leader_without_the_latest_write():
     with three() as ensemble:
