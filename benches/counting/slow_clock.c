@@ -1,4 +1,4 @@
-// Preloaded into a server that runs under callgrind. It slows the monotonic clock by about as much as callgrind slows the server, so
+// Preloaded into a server that runs under callgrind. It slows the monotonic clocks by about as much as callgrind slows the server, so
 // that timers fire as rarely per request as in production.
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -21,7 +21,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     if (real == NULL) real = dlsym(RTLD_NEXT, "clock_gettime");
 
     int result = real(clock, time);
-    if (result == 0 && clock == CLOCK_MONOTONIC) *time = scaled(*time, 1, SLOWDOWN);
+    if (result == 0 && (clock == CLOCK_MONOTONIC || clock == CLOCK_BOOTTIME)) *time = scaled(*time, 1, SLOWDOWN);
     return result;
 }
 
