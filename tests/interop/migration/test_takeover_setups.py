@@ -165,7 +165,9 @@ def test_takeover_import_and_export_keep_every_write(make_server, configure):
 
         imported = make_server({})
         sources = [",".join(map(str, directories(server))) for server in takeover.old.servers]
-        falconer("import", "--from", *sources, "--data-dir", imported.data_dir, "--voters", 2)
+        # The switch may kill ZooKeeper during one of its frequent snapshots, and then only a digest could remove the doubt.
+        doubts = ["--accept-doubts"] if configure is use_other_file_formats else []
+        falconer("import", "--from", *sources, "--data-dir", imported.data_dir, "--voters", 2, *doubts)
         assert read(imported.start()) == {"old", "proxied"}
 
         export_back(takeover)
