@@ -789,7 +789,7 @@ fn create_idle_fill_and_clean_work_and_leftover_nodes_need_force() {
         json("write -c 2 -o 2 -k 10 --ops 100 --force")["write"]["ops"],
         100
     );
-    assert_eq!(json("clean")["ops"], 0);
+    assert_eq!(json("clean")["ops"], 1, "a root that existed is kept");
 }
 
 #[test]
