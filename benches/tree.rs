@@ -5,8 +5,8 @@
 //! `cargo test --benches` uses 2,000. With `-- pauses`, it measures only batch times.
 
 use falconer_core::handoff::committed::CommittedBatch;
-use falconer_core::tree::snapshot::{SnapshotEncoder, SnapshotLoader};
-use falconer_core::tree::{TreeState, path};
+use falconer_tree::snapshot::{SnapshotEncoder, SnapshotLoader};
+use falconer_tree::{TreeState, path};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, BatchBuilder};
 use falconer_wire::limits::BATCH_BYTES_POOLED;

@@ -6,8 +6,8 @@
 #[path = "../fuzz/src/member.rs"]
 mod member;
 
-use falconer_core::testing::random::SimRng;
-use falconer_core::zab::RoleStatus;
+use falconer_wire::random::SimRng;
+use falconer_zab::RoleStatus;
 use member::Member;
 
 const SCRIPTS: u64 = 1500;

@@ -13,6 +13,7 @@ const ACYCLIC: &[&str] = &[
     "src/config/",
     "src/core/",
     "src/host/",
+    "src/log/",
     "src/runtime/",
     "src/wire/",
     "src/zookeeper/",
@@ -21,7 +22,7 @@ const ACYCLIC: &[&str] = &[
 /// Modules whose files must not import each other in cycles.
 const ACYCLIC_FILES: &[&str] = &[
     "src/admin/",
-    "src/core/log/",
+    "src/log/",
     "src/core/pipeline/",
     "src/core/pipeline/work/",
 ];
@@ -31,6 +32,9 @@ const DETERMINISTIC: &[&str] = &[
     "src/wire/",
     "src/auth/",
     "src/client/",
+    "src/tree/",
+    "src/log/",
+    "src/zab/",
     "src/core/",
     "src/zookeeper/",
     "src/solo/",
@@ -45,11 +49,11 @@ const DOES_IO: &[&str] = &[
 ];
 
 const UNSAFE_ALLOWED: &[&str] = &[
-    "src/core/tree/heap/mod.rs",
-    "src/core/tree/heap/chunks.rs",
-    "src/core/tree/heap/memory.rs",
-    "src/core/tree/mod.rs",
-    "src/core/tree/view.rs",
+    "src/tree/heap/mod.rs",
+    "src/tree/heap/chunks.rs",
+    "src/tree/heap/memory.rs",
+    "src/tree/lib.rs",
+    "src/tree/view.rs",
     "src/wire/aligned.rs",
     "src/wire/archived.rs",
     "src/wire/prefetch.rs",

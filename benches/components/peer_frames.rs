@@ -1,7 +1,7 @@
 //! Authentication of peer frames.
 
 use criterion::{Criterion, Throughput};
-use falconer_core::peer::{
+use falconer_zab::peer::{
     FrameReceiver, PeerHandshake, PeerHello, PeerSecretKey, SessionKeys, frame_around,
 };
 use std::hint::black_box;

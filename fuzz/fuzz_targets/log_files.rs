@@ -3,12 +3,12 @@
 //! error.
 #![no_main]
 
-use falconer_core::log::disk::Disk;
-use falconer_core::log::{loss, recovery};
-use falconer_core::testing::disk::SimDisk;
-use falconer_core::tree::snapshot::SnapshotLoader;
 use falconer_fuzz::input::Input;
 use falconer_fuzz::{history, sums};
+use falconer_log::disk::Disk;
+use falconer_log::testing::disk::SimDisk;
+use falconer_log::{loss, recovery};
+use falconer_tree::snapshot::SnapshotLoader;
 use falconer_wire::limits::BLOCK_BYTES;
 use libfuzzer_sys::fuzz_target;
 

@@ -3,10 +3,10 @@
 //! round trip.
 #![no_main]
 
-use falconer_core::peer::{
+use falconer_zab::message::PeerMessage;
+use falconer_zab::peer::{
     FrameReceiver, PeerFrame, PeerHandshake, PeerHello, PeerSecretKey, SessionKeys, frame_around,
 };
-use falconer_core::zab::message::PeerMessage;
 use libfuzzer_sys::fuzz_target;
 
 /// Performs a handshake and returns the session keys of the dialler and the listener.

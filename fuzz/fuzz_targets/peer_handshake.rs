@@ -2,7 +2,7 @@
 //! never succeed, and the bytes read and written must stay within `HANDSHAKE_BYTES_MAX`.
 #![no_main]
 
-use falconer_core::peer::{HANDSHAKE_BYTES_MAX, PeerHandshake, PeerHello, PeerSecretKey};
+use falconer_zab::peer::{HANDSHAKE_BYTES_MAX, PeerHandshake, PeerHello, PeerSecretKey};
 use libfuzzer_sys::fuzz_target;
 
 fn meet(mut handshake: PeerHandshake, mut said: &[u8], pieces: usize) {

@@ -2,10 +2,10 @@
 //! corrected if the first byte is even.
 #![no_main]
 
-use falconer_core::log::disk::Disk;
-use falconer_core::log::snapshot;
-use falconer_core::testing::disk::SimDisk;
 use falconer_fuzz::{history, sums};
+use falconer_log::disk::Disk;
+use falconer_log::snapshot;
+use falconer_log::testing::disk::SimDisk;
 use falconer_wire::zxid::Zxid;
 use libfuzzer_sys::fuzz_target;
 

@@ -2,10 +2,10 @@
 //! checksums are corrected.
 #![no_main]
 
-use falconer_core::log::disk::Disk;
-use falconer_core::log::superblock::{COPIES, FILES, Superblock};
-use falconer_core::testing::disk::SimDisk;
 use falconer_fuzz::sums;
+use falconer_log::disk::Disk;
+use falconer_log::superblock::{COPIES, FILES, Superblock};
+use falconer_log::testing::disk::SimDisk;
 use falconer_wire::limits::BLOCK_BYTES;
 use libfuzzer_sys::fuzz_target;
 

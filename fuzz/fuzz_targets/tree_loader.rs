@@ -2,9 +2,9 @@
 //! counts, and survive a round trip.
 #![no_main]
 
-use falconer_core::tree::TreeState;
-use falconer_core::tree::snapshot::SnapshotLoader;
 use falconer_fuzz::history;
+use falconer_tree::TreeState;
+use falconer_tree::snapshot::SnapshotLoader;
 use libfuzzer_sys::fuzz_target;
 
 fn load(records: &[u8]) -> Option<TreeState> {

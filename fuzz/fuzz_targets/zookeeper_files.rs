@@ -2,8 +2,8 @@
 //! must contain every node.
 #![no_main]
 
-use falconer_core::tree::snapshot::SnapshotLoader;
 use falconer_fuzz::sums::{zookeeper_log, zookeeper_snapshot};
+use falconer_tree::snapshot::SnapshotLoader;
 use falconer_zookeeper::{ZkDataFiles, ZkTreeRecords, load};
 use libfuzzer_sys::fuzz_target;
 use std::convert::Infallible;

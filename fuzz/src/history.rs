@@ -3,14 +3,14 @@
 //! input.
 
 use crate::server;
-use falconer_core::log::disk::Disk;
-use falconer_core::log::recovery::{self, FormatOptions};
-use falconer_core::log::segment::file_name;
-use falconer_core::log::snapshot::{SnapshotFile, SnapshotPointer};
-use falconer_core::log::{Journal, JournalEffect, LogConfig};
-use falconer_core::testing::disk::SimDisk;
-use falconer_core::tree::snapshot::SnapshotEncoder;
-use falconer_core::tree::{ApplyOptions, ApplyOutput, TreeState};
+use falconer_log::disk::Disk;
+use falconer_log::recovery::{self, FormatOptions};
+use falconer_log::segment::file_name;
+use falconer_log::snapshot::{SnapshotFile, SnapshotPointer};
+use falconer_log::testing::disk::SimDisk;
+use falconer_log::{Journal, JournalEffect, LogConfig};
+use falconer_tree::snapshot::SnapshotEncoder;
+use falconer_tree::{ApplyOptions, ApplyOutput, TreeState};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::limits::BLOCK_BYTES;

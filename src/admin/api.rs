@@ -7,7 +7,7 @@ use super::response::HttpResponse;
 use super::windows::HistoryPoint;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use falconer_core::tree::owner::NodeOwner;
+use falconer_tree::owner::NodeOwner;
 use falconer_wire::code::Code;
 use falconer_wire::extension::{ChildrenPageRequest, ExtensionRequest};
 use falconer_wire::jute::JuteReader;

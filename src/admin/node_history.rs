@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use falconer_core::tree::path;
+use falconer_tree::path;
 use falconer_wire::acl_text;
 use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
 use serde::Serialize;

@@ -1,7 +1,7 @@
 //! What keeps a server from being ready or from linking with its peers, as data. Verdicts depend on
 //! these fields, and never on the wording of the text `obstacle`.
 
-use falconer_core::peer::HandshakeRefusal;
+use falconer_zab::peer::HandshakeRefusal;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use super::findings::{Finding, SurveyedServer, findings_over, verdict};
 use super::membership::ListedServer;
 use super::severity::Severity;
 use super::status::ServerStatus;
-use falconer_core::zab::priority::DEFAULT_PRIORITY;
+use falconer_zab::priority::DEFAULT_PRIORITY;
 use serde_json::{Value, json};
 
 #[derive(Default)]

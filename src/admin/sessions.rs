@@ -3,7 +3,7 @@
 
 use super::api::{MergedResponse, UnresponsiveServer};
 use super::stats::{ConnectionStats, ServerStats, SessionStats};
-use falconer_core::tree::TreeView;
+use falconer_tree::TreeView;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -350,7 +350,7 @@ impl TopTracker {
             return;
         };
         // Reads do not validate their paths.
-        let is_valid = falconer_core::tree::path::validate(&one.path[..1 + name.len()]);
+        let is_valid = falconer_tree::path::validate(&one.path[..1 + name.len()]);
         let is_known = is_valid
             && (self.namespaces.len() < NAMESPACES_MAX || self.namespaces.contains_key(name));
         let namespace = self

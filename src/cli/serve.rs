@@ -7,7 +7,7 @@ use clap::Args;
 use falconer_config::{
     ConfigError, ConfigSources, LoadOptions, LoadedSettings, Password, SettingFlag, Settings,
 };
-use falconer_core::log::superblock::{self, Superblock};
+use falconer_log::superblock::{self, Superblock};
 use falconer_runtime::logging::{self, stderr_line};
 use falconer_runtime::os::files::ReadOnlyDisk;
 use falconer_runtime::{Endpoints, ServeOptions, StartError, ThreadPlacement};

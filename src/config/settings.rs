@@ -14,12 +14,12 @@ use falconer_auth::digest::{self, DigestAlgorithm};
 use falconer_auth::sasl::SaslUsers;
 use falconer_auth::tls::ClientAuth;
 use falconer_core::shard::rates::RateLimit;
-use falconer_core::zab::priority::DEFAULT_PRIORITY;
 use falconer_wire::limits::{
     self, ACL_BYTES_MAX, FRAME_BYTES_CEILING, IDENTITIES_BYTES_MAX, SET_WATCHES_BYTES_MAX,
     SHARDS_MAX,
 };
 use falconer_wire::members::Member;
+use falconer_zab::priority::DEFAULT_PRIORITY;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;

@@ -7,7 +7,7 @@
 //! has the same cost on every machine.
 
 use crate::acl;
-use crate::tree::{NodeRef, TreeView, path};
+use falconer_tree::{NodeRef, TreeView, path};
 use falconer_wire::batch::Batch;
 use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::limits::{

@@ -4,7 +4,7 @@
 //! written through it. So the shard that held the last connection logs a line too.
 
 use crate::acl::identities::Identities;
-use crate::tree::TreeView;
+use falconer_tree::TreeView;
 use std::net::IpAddr;
 
 const WINDOW_MS: u64 = 10_000;

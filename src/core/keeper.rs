@@ -5,7 +5,7 @@
 //! The virtual nodes appear in no child list, count, digest or snapshot, and a real node at the
 //! same path hides them.
 
-use crate::tree::{TreeView, path};
+use falconer_tree::{TreeView, path};
 use falconer_wire::limits::{
     BULK_NODES_MAX, EPHEMERALS_PER_SESSION_MAX, FRAME_BYTES_BASIC_MAX, MULTI_OPS_MAX,
     REMOVE_NODES_MAX,

@@ -1,4 +1,4 @@
-//! The deterministic state machines of a server. They use no clock, file, socket, thread or random
+//! The state machines on the path of a request. They use no clock, file, socket, thread or random
 //! source: time and random bytes are arguments, and effects are return values. The runtime and the
 //! simulator drive the same code.
 //!
@@ -8,9 +8,9 @@
 //!             +------ committed batch, applied to the tree <-- pipeline +
 //! ```
 //!
-//! To follow a write, read [`shard`], [`handoff`], [`sequencer`], [`prepare`], [`zab`], [`log`],
-//! [`pipeline`] and [`tree`]. Modules do not import each other in cycles; `tests/tidy.rs` checks
-//! that.
+//! To follow a write, read [`shard`], [`handoff`], [`sequencer`], [`prepare`], [`falconer_zab`],
+//! [`falconer_log`], [`pipeline`] and [`falconer_tree`]. Modules do not import each other in
+//! cycles; `tests/tidy.rs` checks that.
 
 pub mod acl;
 pub mod conn_id;
@@ -18,18 +18,12 @@ pub mod cost;
 mod expiry_log;
 pub mod feed;
 pub mod handoff;
-pub mod id_map;
 pub mod integrity;
 pub mod keeper;
-pub mod log;
-pub mod peer;
 pub mod pipeline;
 pub mod prepare;
 pub mod sequencer;
 pub mod shard;
-pub mod testing;
 pub mod timing;
-pub mod tree;
 pub mod watch;
-pub mod zab;
 pub mod zk_password;

@@ -5,15 +5,6 @@
 
 use hdrhistogram::Histogram;
 
-/// Returns the earlier of two deadlines.
-#[inline]
-pub(crate) fn earliest(one: Option<u64>, other: Option<u64>) -> Option<u64> {
-    match (one, other) {
-        (Some(one), Some(other)) => Some(one.min(other)),
-        _ => one.or(other),
-    }
-}
-
 /// Latency summary in whole milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Latency {

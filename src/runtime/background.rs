@@ -14,7 +14,7 @@ use falconer_core::pipeline::work::{
     BackgroundTask, FatalDiskError, LaneWorker, TaskLane, TaskResult,
 };
 use falconer_core::shard::LongRead;
-use falconer_core::tree::TreeView;
+use falconer_tree::TreeView;
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};

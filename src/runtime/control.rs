@@ -38,9 +38,9 @@ use falconer_core::shard::{
 };
 use falconer_core::timing::LatencyHistogram;
 use falconer_core::timing::Log;
-use falconer_core::tree::{TreeDamage, TreeView};
 use falconer_core::watch::WatchFilter;
 use falconer_core::watch::WatchTableCursor;
+use falconer_tree::{TreeDamage, TreeView};
 use falconer_wire::members::{Member, Members};
 use falconer_wire::record::AuthId;
 use falconer_wire::zxid::Zxid;
@@ -128,10 +128,7 @@ pub(crate) enum PipelineMessage {
     /// End this session if it is a local one of this server, and report whether it was.
     EndLocalSession(i64, oneshot::Sender<bool>),
     /// Start a leadership transfer, and report whether it has begun.
-    MoveLeadership(
-        falconer_core::zab::priority::LeadershipMove,
-        mpsc::Sender<bool>,
-    ),
+    MoveLeadership(falconer_zab::priority::LeadershipMove, mpsc::Sender<bool>),
     /// The server list of a reloaded configuration.
     ServerList(Members),
     /// A background task has finished.

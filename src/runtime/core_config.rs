@@ -10,18 +10,18 @@ use falconer_config::{EnsembleConfig, Settings};
 use falconer_core::acl::AuthConfig;
 use falconer_core::acl::schemes::AuthSchemes;
 use falconer_core::feed::FeedConfig;
-use falconer_core::log::LogConfig;
-use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::prepare::PrepareConfig;
 use falconer_core::sequencer::{LocalSessionConfig, MembersConfig, ReapConfig, SequencerConfig};
 use falconer_core::shard::ShardConfig;
 use falconer_core::shard::bounds::ShardLimits;
-use falconer_core::tree::TreeView;
-use falconer_core::zab::ZabConfig;
+use falconer_log::LogConfig;
+use falconer_log::recovery::RecoveredLog;
+use falconer_tree::TreeView;
 use falconer_wire::data_format;
 use falconer_wire::limits::SEGMENT_BYTES;
 use falconer_wire::limits::{FRAME_BYTES_BASIC_MAX, READ_WORK_MAX, TURN_WORK_MAX};
 use falconer_wire::members::Members;
+use falconer_zab::ZabConfig;
 
 /// Bounds of the interval at which session activity and expiry are handled. Within them it is an
 /// eighth of the tick time.

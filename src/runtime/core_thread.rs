@@ -20,13 +20,13 @@ use crate::ring::{IoBackend, IoRing, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
 use falconer_config::Settings;
 use falconer_config::thread_names::thread_name;
 
-use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::pipeline::{
     AppliedTree, ApplyStageOptions, Pipeline, PipelineConfig, load_state,
 };
 use falconer_core::pipeline::{PipelineParts, read_start_state};
 use falconer_core::shard::{Shard, ShardShared};
-use falconer_core::tree::TreeView;
+use falconer_log::recovery::RecoveredLog;
+use falconer_tree::TreeView;
 
 use falconer_wire::limits::LARGE_STEP_NODES;
 use falconer_wire::members::Members;

@@ -8,8 +8,8 @@ use crate::os::{memory, sys};
 use falconer_core::feed::{
     ArchiveRead, ArchiveSource, Backfill, BackfillHost, ChangeFileLimits, FeedArchive,
 };
-use falconer_core::log::disk::Disk;
-use falconer_core::log::snapshot;
+use falconer_log::disk::Disk;
+use falconer_log::snapshot;
 use falconer_wire::limits::SEGMENT_BYTES;
 use std::sync::{Arc, Weak, mpsc};
 use std::thread;

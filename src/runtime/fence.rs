@@ -7,7 +7,7 @@
 use crate::lifecycle::EXIT_CORRUPT;
 use crate::logging;
 use crate::os::files::FileDisk;
-use falconer_core::log::disk::{Disk, Errno};
+use falconer_log::disk::{Disk, Errno};
 use std::sync::{Arc, Mutex};
 
 const FILE: &str = "superseded";

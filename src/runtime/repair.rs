@@ -10,9 +10,9 @@ use crate::os::files::{FileDisk, FilesError};
 use falconer_admin::integrity::{REPAIR_FILE, RepairRecord};
 use falconer_config::Settings;
 use falconer_core::integrity::{Corruption, IntegrityConfig, Repair};
-use falconer_core::log::disk::{Disk, Errno};
-use falconer_core::log::recovery::{self, RecoveredLog};
 use falconer_core::pipeline::LoadError;
+use falconer_log::disk::{Disk, Errno};
+use falconer_log::recovery::{self, RecoveredLog};
 
 /// Repairs less than this far apart count as a recurrence of one fault.
 const RECURRENCE_MS: i64 = 3_600_000;
@@ -171,7 +171,7 @@ pub(crate) fn restart_without_bad_snapshot(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use falconer_core::tree::TreeDamage;
+    use falconer_tree::TreeDamage;
     use falconer_wire::zxid::Zxid;
 
     #[test]

@@ -5,8 +5,8 @@
 
 use falconer_core::feed::{ArchiveRead, ArchiveReply, ChangeFileLimits, FeedArchive, FeedHub};
 use falconer_core::pipeline::Pipeline;
-use falconer_core::testing::disk::SimDisk;
-use falconer_core::testing::random::SimRng;
+use falconer_log::testing::disk::SimDisk;
+use falconer_wire::random::SimRng;
 use std::rc::Rc;
 use std::sync::Arc;
 

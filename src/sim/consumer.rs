@@ -7,12 +7,12 @@
 use crate::checker::ClientChecker;
 use crate::checker::feed::{FeedProgress, Interest, WatchProgress};
 use crate::model::access::SUPER;
-use falconer_core::testing::random::SimRng;
 use falconer_wire::code::Code;
 use falconer_wire::feed::{
     self, FeedError, FeedMessage, FeedParams, FeedPosition, FeedRequest, FeedStart,
 };
 use falconer_wire::jute::{self, JuteReader};
+use falconer_wire::random::SimRng;
 use falconer_wire::record::{ConnectRequest, ConnectResponse, xid};
 use falconer_wire::request::{Request, opcode};
 use falconer_wire::response::ReplyHeader;

@@ -1,14 +1,14 @@
 //! Injects disk corruption: bit flips, misdirected writes and lost files. The location is derived
 //! from a number in the plan.
 
-use falconer_core::log::disk::Disk;
-use falconer_core::log::newest;
-use falconer_core::log::recovery::inspect;
-use falconer_core::log::segment::LocalHeader;
-use falconer_core::log::snapshot::zxid_of;
-use falconer_core::testing::disk::SimDisk;
-use falconer_core::testing::random::SimRng;
+use falconer_log::disk::Disk;
+use falconer_log::newest;
+use falconer_log::recovery::inspect;
+use falconer_log::segment::LocalHeader;
+use falconer_log::snapshot::zxid_of;
+use falconer_log::testing::disk::SimDisk;
 use falconer_wire::limits::BLOCK_BYTES;
+use falconer_wire::random::SimRng;
 
 /// Returns the file and offset of each non-empty block.
 fn used_blocks(disk: &SimDisk) -> Vec<(String, u64)> {

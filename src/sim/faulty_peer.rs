@@ -2,15 +2,15 @@
 //! and occasionally malformed bytes. It never claims a newer membership, which correct servers
 //! would have to trust.
 
-use falconer_core::log::snapshot::SnapshotPointer;
-use falconer_core::zab::message::{EpochKind, ForwardResponseCode, PeerMessage, SyncMode};
-use falconer_core::zab::watermarks::AckWatermark;
+use falconer_log::snapshot::SnapshotPointer;
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{BatchBuilder, LogPosition};
 use falconer_wire::code::Code;
 use falconer_wire::raw_batch::RawBatch;
 use falconer_wire::txn::{AclRef, Change, Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
+use falconer_zab::message::{EpochKind, ForwardResponseCode, PeerMessage, SyncMode};
+use falconer_zab::watermarks::AckWatermark;
 
 /// Real protocol state, which makes the generated messages plausible.
 #[derive(Clone, Debug, Default)]
@@ -463,8 +463,8 @@ impl FaultyPeer<'_, '_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use falconer_core::testing::random::SimRng;
-    use falconer_core::zab::message::frame_len;
+    use falconer_wire::random::SimRng;
+    use falconer_zab::message::frame_len;
 
     #[test]
     fn most_faulty_frames_decode() {

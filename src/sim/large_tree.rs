@@ -3,9 +3,9 @@
 
 use crate::request::SimRequest;
 use crate::workload::open;
-use falconer_core::testing::random::SimRng;
-use falconer_core::tree::TreeView;
+use falconer_tree::TreeView;
 use falconer_wire::create_mode::CreateMode;
+use falconer_wire::random::SimRng;
 use falconer_wire::request::opcode;
 
 pub(crate) const TOP: &str = "/large";

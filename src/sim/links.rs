@@ -1,10 +1,10 @@
 //! The peer links of one simulated server, as its pipeline sees them. Incoming bytes are split into
 //! frames; outgoing messages go to the most recently announced link.
 
-use falconer_core::peer::{IdHolders, PeerFrame, Reassembly};
 use falconer_core::pipeline::PeerEvent;
-use falconer_core::zab::message::{PeerMessage, frame_len};
 use falconer_wire::zxid::Zxid;
+use falconer_zab::message::{PeerMessage, frame_len};
+use falconer_zab::peer::{IdHolders, PeerFrame, Reassembly};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Longer frames hold no watermarks, and are not worth decoding.

@@ -3,9 +3,9 @@
 use crate::process::SimProcess;
 use crate::server_list::SimServerList;
 use falconer_core::pipeline::ClockReading;
-use falconer_core::testing::disk::SimDisk;
-use falconer_core::testing::random::SimRng;
+use falconer_log::testing::disk::SimDisk;
 use falconer_wire::data_format;
+use falconer_wire::random::SimRng;
 use std::rc::Rc;
 
 const WALL_MS: i64 = 1_700_000_000_000;
@@ -88,7 +88,7 @@ pub struct SimMachine {
     pub(crate) is_off: bool,
     /// Its configuration lists no other server.
     pub has_stale_config: bool,
-    /// See [`falconer_core::log::recovery::RecoveredLog::salted`]. It changes only where nothing
+    /// See [`falconer_log::recovery::RecoveredLog::salted`]. It changes only where nothing
     /// else tells two runs apart.
     pub salt: u64,
     pub next_incarnation: u64,

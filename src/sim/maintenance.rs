@@ -3,7 +3,7 @@
 
 use crate::plan::{Fault, RunPlan};
 use crate::scenario::{Story, plain_ensemble};
-use falconer_core::testing::random::SimRng;
+use falconer_wire::random::SimRng;
 
 /// The faults outlast the run.
 const FOR_MS: u64 = 10_000;

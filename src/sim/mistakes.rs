@@ -4,7 +4,7 @@
 use crate::plan::{Fault, RunPlan};
 use crate::scenario::{Story, plain_ensemble};
 use crate::server_list::SimServerList;
-use falconer_core::testing::random::SimRng;
+use falconer_wire::random::SimRng;
 
 pub(crate) fn one_mistake(plan: &mut RunPlan, rng: &mut SimRng) {
     plain_ensemble(plan, 3);

@@ -3,9 +3,9 @@
 //! breaks. While bandwidth is limited, messages pass through the production send queue and arrive
 //! packet by packet.
 
-use falconer_core::peer::SendQueue;
-use falconer_core::testing::random::SimRng;
-use falconer_core::zab::message::{EncodedPeerMessage, PeerMessage};
+use falconer_wire::random::SimRng;
+use falconer_zab::message::{EncodedPeerMessage, PeerMessage};
+use falconer_zab::peer::SendQueue;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The unit in which bytes arrive over a slow link.

@@ -2,7 +2,7 @@
 //! lease and most sessions.
 
 use crate::plan::{Fault, RunPlan};
-use falconer_core::testing::random::SimRng;
+use falconer_wire::random::SimRng;
 
 pub(crate) fn long_outage(plan: &mut RunPlan, rng: &mut SimRng) {
     plan.clients = 8;

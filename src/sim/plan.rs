@@ -4,8 +4,8 @@
 
 use crate::scenario::Story;
 use crate::server_list::SimServerList;
-use falconer_core::testing::random::SimRng;
 use falconer_wire::data_format;
+use falconer_wire::random::SimRng;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 

@@ -1,16 +1,16 @@
 //! Opens a data directory as the server does, with a tree that is loaded while recovery scans the
 //! log.
 
-use falconer_core::log::ScannedBatches;
-use falconer_core::log::recovery::{
+use falconer_core::pipeline::load_snapshot;
+use falconer_log::ScannedBatches;
+use falconer_log::recovery::{
     ConcurrentLoad, RecoveredLog, RecoveryError, named_snapshot, sync_and_inspect_beside,
 };
-use falconer_core::log::repair::accept_repairable;
-use falconer_core::log::snapshot::SnapshotPointer;
-use falconer_core::log::verdict::{Evidence, Peers, Verdict};
-use falconer_core::pipeline::load_snapshot;
-use falconer_core::testing::disk::SimDisk;
-use falconer_core::tree::{LogReplayer, TreeView};
+use falconer_log::repair::accept_repairable;
+use falconer_log::snapshot::SnapshotPointer;
+use falconer_log::testing::disk::SimDisk;
+use falconer_log::verdict::{Evidence, Peers, Verdict};
+use falconer_tree::{LogReplayer, TreeView};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::zxid::Zxid;
 

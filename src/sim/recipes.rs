@@ -4,10 +4,10 @@
 
 use crate::model::Model;
 use crate::request::SimRequest;
-use falconer_core::testing::random::SimRng;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::jute::JuteReader;
+use falconer_wire::random::SimRng;
 use falconer_wire::record::Acl;
 use falconer_wire::request::opcode;
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,7 +3,7 @@
 
 use crate::plan::{Fault, FlipSite, RunPlan, WorkloadFocus};
 use crate::server_list::SimServerList;
-use falconer_core::testing::random::SimRng;
+use falconer_wire::random::SimRng;
 use serde::{Deserialize, Serialize};
 
 /// A fault scenario.

@@ -4,8 +4,8 @@
 
 use crate::plan::{Fault, RunPlan, WorkloadFocus};
 use crate::scenario::Story;
-use falconer_core::testing::random::SimRng;
 use falconer_wire::limits::FRAME_BYTES_MAX;
+use falconer_wire::random::SimRng;
 
 /// The slowdown of a disk whose writes take 500 ms on average.
 const HALF_SECOND_FSYNC: u64 = 2800;

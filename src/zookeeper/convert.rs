@@ -6,8 +6,8 @@
 
 use super::tree::{ZkTree, is_open};
 use super::txn::{ZkTxn, ZkTxnOp};
-use falconer_core::tree::path;
 use falconer_core::zk_password::password;
+use falconer_tree::path;
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, BatchBuilder, LogPosition};
 use falconer_wire::limits::BATCH_BYTES_POOLED;

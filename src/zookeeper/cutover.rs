@@ -113,7 +113,7 @@ impl ServingEnsemble {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use falconer_core::testing::random::SimRng;
+    use falconer_wire::random::SimRng;
 
     const ATTEMPT: i64 = 7;
 

@@ -3,7 +3,7 @@
 //! ZooKeeper encodes each path in its JVM's default charset, which up to Java 17 follows the
 //! locale. The servers of one ensemble may differ, so the sum is kept for each common charset.
 
-use falconer_core::tree::path;
+use falconer_tree::path;
 
 /// The sums with paths in UTF-8, US-ASCII and ISO-8859-1.
 #[derive(Clone, Copy, Default)]

@@ -5,8 +5,8 @@
 //! cannot be encoded; the follower then needs a new snapshot.
 
 use super::txn::kind;
-use falconer_core::tree::PERMS_ALL;
-use falconer_core::tree::owner::NodeOwner;
+use falconer_tree::PERMS_ALL;
+use falconer_tree::owner::NodeOwner;
 use falconer_wire::code::Code;
 use falconer_wire::jute;
 use falconer_wire::txn::{ArchivedAclRef, ArchivedChange, ArchivedOp, ArchivedTxn};

@@ -6,9 +6,9 @@
 
 use super::records::TreeSummary;
 use super::{FILE_VERSION, snapshot};
-use falconer_core::tree::owner::NodeOwner;
-use falconer_core::tree::{AclId, NodeRef, TreeView, path};
 use falconer_core::zk_password::password;
+use falconer_tree::owner::NodeOwner;
+use falconer_tree::{AclId, NodeRef, TreeView, path};
 use falconer_wire::jute;
 use falconer_wire::zxid::Zxid;
 use simd_adler32::Adler32;

@@ -27,7 +27,7 @@ use super::snapshot::ZkSnapshot;
 use super::tree::ZkTree;
 use super::txn::{ZkTxn, kind, zxid_of};
 use super::{ZkReadError, ZkReadErrorKind};
-use falconer_core::tree::path::CONFIG;
+use falconer_tree::path::CONFIG;
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::jute::{self, JuteReader, Malformed};
 use falconer_wire::zxid::Zxid;

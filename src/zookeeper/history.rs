@@ -12,7 +12,7 @@ use super::tree::{ZkAclId, ZkTree};
 use super::txn::{ZkTxn, zxid_of};
 use super::txn_log::ZkTxnLogReader;
 use super::{ZkReadError, ZkReadErrorKind};
-use falconer_core::tree::path;
+use falconer_tree::path;
 use falconer_wire::members::Members;
 use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};

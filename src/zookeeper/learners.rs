@@ -20,9 +20,9 @@ use falconer_core::handoff::message::{
     FromSequencer, LocalSessionInfo, SequencerResponse, SessionParams, SubmitRequest, ToSequencer,
     op,
 };
-use falconer_core::id_map::IdMap;
-use falconer_core::tree::{ChangeKind, TreeView};
 use falconer_core::zk_password::password;
+use falconer_tree::id_map::IdMap;
+use falconer_tree::{ChangeKind, TreeView};
 use falconer_wire::code::Code;
 use falconer_wire::jute::JuteReader;
 use falconer_wire::limits::FRAME_BYTES_BASIC_MAX;

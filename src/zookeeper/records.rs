@@ -5,12 +5,12 @@
 //! session does not exist.
 
 use super::tree::{ZkAclId, ZkNode, ZkTree};
-use falconer_core::tree::owner::NodeOwner;
-use falconer_core::tree::snapshot::{
+use falconer_core::zk_password::password;
+use falconer_tree::owner::NodeOwner;
+use falconer_tree::snapshot::{
     NodeRecord, encode_acl, encode_child_sets, encode_end, encode_head_with, encode_session,
 };
-use falconer_core::tree::{self, SessionRecord, path};
-use falconer_core::zk_password::password;
+use falconer_tree::{self as tree, SessionRecord, path};
 use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, HashMap};

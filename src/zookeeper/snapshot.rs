@@ -18,7 +18,7 @@ use super::input::ZkInput;
 use super::tree::{ZkAclId, ZkNode, ZkPersistedStat, ZkTree};
 use super::txn::DIGEST_VERSION;
 use super::{FILE_VERSION, ZkReadError};
-use falconer_core::tree::path;
+use falconer_tree::path;
 use falconer_wire::jute;
 use falconer_wire::zxid::Zxid;
 use std::collections::HashMap;

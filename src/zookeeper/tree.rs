@@ -8,8 +8,8 @@
 use super::digest::TreeDigest;
 use super::txn::{ZkTxn, ZkTxnOp};
 use falconer_core::acl::ip_matches;
-use falconer_core::tree::owner::NodeOwner;
-use falconer_core::tree::path;
+use falconer_tree::owner::NodeOwner;
+use falconer_tree::path;
 use falconer_wire::jute;
 use falconer_wire::record::Acl;
 use falconer_wire::zxid::Zxid;

@@ -4,7 +4,7 @@
 //! A transaction is the final result of a request, so replay needs no checks. An unknown type is an
 //! error.
 
-use falconer_core::tree::owner::{NodeOwner, TTL_MS_MAX};
+use falconer_tree::owner::{NodeOwner, TTL_MS_MAX};
 use falconer_wire::jute::{JuteReader, Malformed};
 use falconer_wire::record::Acl;
 use falconer_wire::zxid::Zxid;

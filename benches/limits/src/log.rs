@@ -1,7 +1,7 @@
 //! The log of the reference programs: one preallocated file that is written as a ring, with the
 //! flags of the server's log.
 
-use falconer_core::log::LogWriteBuffer;
+use falconer_log::LogWriteBuffer;
 use falconer_runtime::ring::{IoRing, WriteTarget};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::limits::BLOCK_BYTES;

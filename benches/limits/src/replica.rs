@@ -9,8 +9,8 @@
 //! ```
 
 use crate::log::GroupLog;
-use falconer_core::peer::ReceiveBuffers;
 use falconer_runtime::ring::{IoEvent, IoRing, SendBuffer, SocketToken};
+use falconer_zab::peer::ReceiveBuffers;
 use std::collections::VecDeque;
 use std::io;
 use std::net::{TcpListener, TcpStream};

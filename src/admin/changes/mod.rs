@@ -12,7 +12,7 @@ pub use precondition::fingerprint;
 use super::response::HttpResponse;
 use super::web::parameter;
 use falconer_core::acl::AuthConfig;
-use falconer_core::tree::{NodeRef, TreeView, path as paths};
+use falconer_tree::{NodeRef, TreeView, path as paths};
 use falconer_wire::acl_text::EncodedAcl;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;

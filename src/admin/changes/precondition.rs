@@ -1,7 +1,7 @@
 //! Ties a write to the nodes that its caller has seen. Versions and counts cannot do that, because
 //! a node that is deleted and created again starts at version 0. Zxids can.
 
-use falconer_core::tree::NodeRef;
+use falconer_tree::NodeRef;
 use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::record::Stat;
 use falconer_wire::request::Request;

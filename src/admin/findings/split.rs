@@ -6,7 +6,7 @@ use super::list::Finding;
 use super::surveyed::SurveyedServer;
 use crate::severity::Severity;
 use crate::status::ServerStatus;
-use falconer_core::peer::lineage::is_rebuilt_from;
+use falconer_zab::peer::lineage::is_rebuilt_from;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The running servers with the old history, and those with the one that was rebuilt from it.
@@ -179,7 +179,7 @@ mod tests {
     use super::super::findings;
     use super::*;
     use crate::obstacles::{Obstacles, RefusedPeer};
-    use falconer_core::peer::HandshakeRefusal;
+    use falconer_zab::peer::HandshakeRefusal;
 
     const OLD: u128 = 0x1111 << 64 | 0x2222;
     const REBUILT: u128 = 0x3333 << 64 | 0x1111;

@@ -4,9 +4,9 @@
 use super::server::is_stalled;
 use super::surveyed::{SurveyedServer, statuses};
 use crate::status::{LearnerStatus, ServerStatus};
-use falconer_core::zab::quorum::Ensemble;
-use falconer_core::zab::stop::{ReadyVoter, StopObstacle, quorum_without};
 use falconer_wire::members::Members;
+use falconer_zab::quorum::Ensemble;
+use falconer_zab::stop::{ReadyVoter, StopObstacle, quorum_without};
 use std::collections::BTreeSet;
 
 /// The voters of an ensemble that has a leader.

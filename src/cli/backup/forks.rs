@@ -8,7 +8,7 @@ use crate::error::CliError;
 use crate::subtree::continuity::NodeStamp;
 use crate::subtree::walk::SYSTEM;
 use falconer_core::pipeline::new_data_dir::EPOCH_JUMP;
-use falconer_core::tree::path::ROOT;
+use falconer_tree::path::ROOT;
 use std::collections::{BTreeMap, HashMap};
 use xxhash_rust::xxh3::xxh3_64;
 

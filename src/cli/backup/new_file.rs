@@ -6,7 +6,7 @@ use super::replaced;
 use super::take::{check_vacant, create_beside, publish};
 use crate::error::CliError;
 use crate::storage::private_files::Unfinished;
-use falconer_core::log::snapshot::SnapshotFileEncoder;
+use falconer_log::snapshot::SnapshotFileEncoder;
 use falconer_wire::batch::LogPosition;
 use falconer_zookeeper::ZkTreeRecords;
 use std::collections::BTreeMap;

@@ -7,8 +7,8 @@ use super::base::BaseSnapshot;
 use super::{file_error, forks};
 use crate::error::CliError;
 use crate::subtree::continuity::{Continuity, NodeStamp};
-use falconer_core::tree::path;
 use falconer_runtime::logging::stderr_line;
+use falconer_tree::path;
 use falconer_zookeeper::ZkTree;
 use std::path::{Path, PathBuf};
 

@@ -5,7 +5,7 @@ use super::steps::client_name;
 use super::{damaged, file_error};
 use crate::error::CliError;
 use crate::storage::batch_reader::{ReadBatchError, read_batch};
-use falconer_core::tree::{ApplyOptions, ApplyOutput, TreeState};
+use falconer_tree::{ApplyOptions, ApplyOutput, TreeState};
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::txn::{ArchivedOp, ArchivedTxn};
 use falconer_wire::zxid::Zxid;

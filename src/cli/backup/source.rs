@@ -4,7 +4,7 @@
 use super::http_client::{AdminServer, HttpClient};
 use crate::error::CliError;
 use falconer_admin::status::ServerStatus;
-use falconer_core::log::snapshot::stream;
+use falconer_log::snapshot::stream;
 use falconer_runtime::logging::stderr_line;
 use falconer_wire::batch::LogPosition;
 use std::io::{BufRead, BufReader};

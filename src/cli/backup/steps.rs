@@ -2,8 +2,8 @@
 //! `change` and must stay stable.
 
 use super::printer::NodeValue;
-use falconer_core::tree::PERMS_ALL;
-use falconer_core::tree::owner::NodeOwner;
+use falconer_tree::PERMS_ALL;
+use falconer_tree::owner::NodeOwner;
 use falconer_wire::txn::{ArchivedChange, ArchivedOp};
 use std::borrow::Cow;
 

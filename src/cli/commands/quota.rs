@@ -6,7 +6,7 @@ use crate::error::CliError;
 use crate::path;
 use crate::subtree::parents::create_parents;
 use clap::Args;
-use falconer_core::tree::QuotaValues;
+use falconer_tree::QuotaValues;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};

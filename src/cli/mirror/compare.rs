@@ -9,7 +9,7 @@ use crate::subtree::transfer::SubtreeEntry;
 use crate::subtree::transfer::plan::ChangePlan;
 use crate::subtree::transfer::sequence::counter;
 use crate::subtree::walk::walk_order;
-use falconer_core::tree::owner::NodeOwner;
+use falconer_tree::owner::NodeOwner;
 use falconer_wire::record::Stat;
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};

@@ -6,7 +6,7 @@ use crate::error::CliError;
 use crate::path::join;
 use crate::subtree::transfer::SubtreeEntry;
 use crate::subtree::transfer::sequence::{CounterAdvance, counter};
-use falconer_core::tree::owner::NodeOwner;
+use falconer_tree::owner::NodeOwner;
 
 /// Returns the advances that give the target the counters of `source_nodes`.
 ///

@@ -7,15 +7,15 @@
 use crate::Exit;
 use crate::storage::epochs;
 use crate::storage::new_data_dir::{self, NewDataDirError, random};
-use falconer_core::log::recovery::RecoveredLog;
-use falconer_core::peer::lineage;
 use falconer_core::pipeline::LoadError;
 use falconer_core::pipeline::survivor::Survivor;
+use falconer_log::recovery::RecoveredLog;
 use falconer_runtime::hash_seed;
 use falconer_runtime::os::files::{FileDisk, FilesError, outside_quarantine};
 use falconer_wire::members::{IDS, Member, Members};
 use falconer_wire::shell;
 use falconer_wire::zxid::Zxid;
+use falconer_zab::peer::lineage;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, thiserror::Error)]

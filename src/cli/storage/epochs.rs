@@ -2,8 +2,8 @@
 //!
 //! A lower epoch would make fencing tokens go back, and would lock out the running clients.
 
-use falconer_core::log::superblock::Superblock;
 use falconer_core::pipeline::new_data_dir::{REQUESTED_EPOCH_MAX, birth_epoch};
+use falconer_log::superblock::Superblock;
 use falconer_runtime::os::files::ReadOnlyDisk;
 use falconer_wire::zxid::Zxid;
 use std::path::Path;

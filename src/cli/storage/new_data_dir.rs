@@ -2,15 +2,15 @@
 //! snapshot behind.
 
 use crate::storage::private_files::Unfinished;
-use falconer_core::log::initial::discard_unsealed_takeover;
-use falconer_core::log::recovery::{self, RecoveryError};
-use falconer_core::log::snapshot;
 use falconer_core::pipeline::new_data_dir::{
     LocalOptions, NewDataDir, StoreError, UnsealedDataDir,
 };
-use falconer_core::tree::TreeState;
+use falconer_log::initial::discard_unsealed_takeover;
+use falconer_log::recovery::{self, RecoveryError};
+use falconer_log::snapshot;
 use falconer_runtime::hash_seed;
 use falconer_runtime::os::files::FileDisk;
+use falconer_tree::TreeState;
 use falconer_wire::limits::SEGMENT_BYTES;
 use falconer_wire::zxid::Zxid;
 

@@ -8,8 +8,8 @@
 use crate::error::CliError;
 use crate::storage::batch_reader::read_batch;
 use crate::subtree::transfer::SubtreeEntry;
-use falconer_core::tree::owner::NodeOwner;
-use falconer_core::tree::path::hash;
+use falconer_tree::owner::NodeOwner;
+use falconer_tree::path::hash;
 use falconer_wire::acl_text::EncodedAcl;
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{BatchBuilder, LogPosition};

@@ -7,8 +7,8 @@
 
 use super::old::client_address;
 use super::status::ShadowInspection;
-use falconer_core::tree::path::CONFIG;
 use falconer_runtime::survey::{SurveyOptions, four_letters};
+use falconer_tree::path::CONFIG;
 use falconer_wire::jute::{self, JuteReader};
 use falconer_wire::members::{Member, Members};
 use falconer_wire::record::Stat;

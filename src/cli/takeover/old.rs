@@ -4,7 +4,7 @@
 use crate::access::ClientSettings;
 use crate::connection::ClientConnection;
 use falconer_config::java_properties;
-use falconer_core::tree::path::CONFIG;
+use falconer_tree::path::CONFIG;
 use falconer_wire::members::{Member, Members, bracketed, is_wildcard};
 use falconer_wire::request::Request;
 use falconer_wire::response::Response;

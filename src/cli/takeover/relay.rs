@@ -9,7 +9,7 @@
 use super::link::ZkLeaderLink;
 use super::{curator, settings};
 use falconer_config::Settings;
-use falconer_core::tree::path::CONFIG;
+use falconer_tree::path::CONFIG;
 use falconer_wire::jute::JuteReader;
 use falconer_wire::limits::HANDSHAKE_BYTES_MAX;
 use falconer_wire::members::{Member, Members};

@@ -5,10 +5,10 @@ use super::old::OldEnsemble;
 use super::settings::{remedy, supports_scheme};
 use falconer_config::Settings;
 use falconer_core::acl::acl_bytes;
-use falconer_core::tree::QuotaValues;
-use falconer_core::tree::owner::NodeOwner;
 use falconer_runtime::ThreadPlacement;
 use falconer_runtime::resources::{ResourcePlan, SystemLimits};
+use falconer_tree::QuotaValues;
+use falconer_tree::owner::NodeOwner;
 use falconer_wire::limits::{EPHEMERALS_PER_SESSION_MAX, FRAME_BYTES_CEILING};
 use falconer_zookeeper::{ZkAclId, ZkTree};
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ pub(super) fn problems(tree: &ZkTree, new: &Settings) -> Vec<String> {
     for (path, node) in tree.nodes() {
         let data_bytes = node.data.as_ref().map_or(0, |data| data.len());
         largest = largest.max((REQUEST_OVERHEAD_BYTES + path.len() + data_bytes, path));
-        tree_bytes += NODE_BYTES_MIN + falconer_core::tree::path::name(path).len() + data_bytes;
+        tree_bytes += NODE_BYTES_MIN + falconer_tree::path::name(path).len() + data_bytes;
         if node.acl != ZkAclId::OPEN && node.acl != ZkAclId::MISSING {
             acls.entry(node.acl).or_insert(path);
         }

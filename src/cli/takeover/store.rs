@@ -9,14 +9,13 @@ use super::link::ZkLeaderLink;
 use crate::storage::imported;
 use crate::storage::new_data_dir::{prepare, random};
 use falconer_config::Settings;
-use falconer_core::log::disk::{Disk, Errno};
-use falconer_core::log::initial::{InitialLog, TAKEOVER_MARKER, discard_unfinished};
-use falconer_core::log::recovery::{self, RecoveredLog, RecoveryError};
 use falconer_core::pipeline::new_data_dir::UnsealedDataDir;
-use falconer_core::pipeline::replay;
-use falconer_core::tree::TreeState;
+use falconer_log::disk::{Disk, Errno};
+use falconer_log::initial::{InitialLog, TAKEOVER_MARKER, discard_unfinished};
+use falconer_log::recovery::{self, RecoveredLog, RecoveryError};
 use falconer_runtime::PreparedData;
 use falconer_runtime::os::files::FileDisk;
+use falconer_tree::TreeState;
 use falconer_wire::batch::Batch;
 use falconer_zookeeper::{ZkFollower, ZkTreeRecords};
 use std::error::Error;
@@ -248,7 +247,7 @@ impl Checkpoint {
     fn append(&mut self, disk: &FileDisk, batches: Vec<Batch>) -> StoreResult<()> {
         for mut batch in batches {
             self.log.append(disk, &mut batch)?;
-            replay(&mut self.state, &batch);
+            self.state.replay(&batch);
         }
         if self.state.skipped_changes() > 0 {
             Err("a transaction is inconsistent with the tree".into())

@@ -20,7 +20,7 @@ use super::{ConfigError, read, spelling};
 use crate::fourletter::Whitelist;
 use element::Element;
 use falconer_auth::tls::ClientAuth;
-use falconer_core::log::{segment, superblock};
+use falconer_log::{segment, superblock};
 use falconer_wire::limits::FRAME_BYTES_CEILING;
 use falconer_wire::members::{IDS, is_wildcard};
 use std::collections::BTreeSet;

@@ -1,8 +1,9 @@
 //! A client's identities, indexed for fast comparison with long ACLs, and a per-request cache of
 //! ACL results. `auth` evaluates the ACLs.
 
-use super::{AuthConfig, ParsedAcl};
+use super::{AuthConfig, permits_parsed};
 use falconer_auth::digest_user::shown_user;
+use falconer_tree::networks::ParsedAcl;
 use falconer_wire::jute::{self, JuteReader, Malformed};
 use falconer_wire::record::{Acl, AuthId};
 use std::cell::{Cell, OnceCell, RefCell};
@@ -193,11 +194,11 @@ impl AclResultCache {
         ids: &Identities,
     ) -> bool {
         if acl.entries.len() <= UNCACHED_ACL_ENTRIES_MAX {
-            return acl.permits(config, need, ids);
+            return permits_parsed(config, acl, need, ids);
         }
         let compare = || {
             self.compared.set(self.compared.get() + acl.entries.len());
-            acl.permits(config, need, ids)
+            permits_parsed(config, acl, need, ids)
         };
         *self
             .long

@@ -2,7 +2,6 @@
 //! built-in schemes world, auth, digest, ip and super.
 
 pub mod identities;
-pub(crate) mod networks;
 mod passwords;
 pub(crate) mod root_acl;
 pub mod schemes;
@@ -13,11 +12,11 @@ use base64::engine::general_purpose::STANDARD;
 use falconer_auth::digest::same_secret;
 use falconer_auth::digest::{self, DigestAlgorithm};
 use falconer_auth::digest_user::shown_user;
+use falconer_tree::networks::{Network, ParsedAcl};
 use falconer_wire::limits::{ACL_BYTES_MAX, ACL_ENTRIES_MAX};
 use falconer_wire::record::{Acl, AuthId};
 use falconer_wire::txn::AclRef;
 use identities::{DIGEST_ALIAS, Identities};
-use networks::{AclNetworks, Network};
 use passwords::decoded_spellings;
 use schemes::AuthSchemes;
 use smallvec::SmallVec;
@@ -123,35 +122,19 @@ pub fn permits(config: &AuthConfig, acl: &[Acl], need: i32, ids: &Identities) ->
             .any(|entry| entry.perms & need != 0 && matches(config, entry, ids))
 }
 
-/// An ACL, with its `ip` entries if they have been parsed.
-#[derive(Clone, Copy)]
-pub(crate) struct ParsedAcl<'a> {
-    pub entries: &'a [Acl],
-    pub networks: Option<&'a AclNetworks>,
-}
-
-impl<'a> ParsedAcl<'a> {
-    pub(crate) fn unparsed(entries: &'a [Acl]) -> ParsedAcl<'a> {
-        ParsedAcl {
-            entries,
-            networks: None,
-        }
-    }
-
-    /// Like [`permits`].
-    fn permits(self, config: &AuthConfig, need: i32, ids: &Identities) -> bool {
-        let Some(networks) = self.networks else {
-            return permits(config, self.entries, need, ids);
-        };
-        let has_address = |address| networks.permit(address, need);
-        let has_identity = |entry: &Acl| {
-            entry.scheme != "ip" && entry.perms & need != 0 && matches(config, entry, ids)
-        };
-        config.skip_acl
-            || ids.is_super()
-            || ids.address().is_some_and(has_address)
-            || self.entries.iter().any(has_identity)
-    }
+/// Like [`permits`], for an ACL whose `ip` entries may have been parsed already.
+fn permits_parsed(config: &AuthConfig, acl: ParsedAcl<'_>, need: i32, ids: &Identities) -> bool {
+    let Some(networks) = acl.networks else {
+        return permits(config, acl.entries, need, ids);
+    };
+    let has_address = |address| networks.permit(address, need);
+    let has_identity = |entry: &Acl| {
+        entry.scheme != "ip" && entry.perms & need != 0 && matches(config, entry, ids)
+    };
+    config.skip_acl
+        || ids.is_super()
+        || ids.address().is_some_and(has_address)
+        || acl.entries.iter().any(has_identity)
 }
 
 /// Whether the client is an operator: the super user, or an identity that one entry of the stored
@@ -444,7 +427,7 @@ mod tests {
         for subset in 0..1 << entries.len() {
             let chosen = (0..entries.len()).filter(|at| subset >> at & 1 == 1);
             let list: Vec<Acl> = chosen.map(|at| entries[at].clone()).collect();
-            let networks = AclNetworks::of(&list);
+            let networks = falconer_tree::networks::AclNetworks::of(&list);
             let parsed = ParsedAcl {
                 entries: &list,
                 networks: networks.as_ref(),
@@ -453,7 +436,7 @@ mod tests {
                 let config = AuthConfig { skip_acl, ..CONFIG };
                 for client in &clients {
                     assert_eq!(
-                        parsed.permits(&config, need, client),
+                        permits_parsed(&config, parsed, need, client),
                         permits(&config, &list, need, client),
                         "{list:?} {need} {client:?}"
                     );

@@ -13,7 +13,7 @@ use super::batch::{AclIndex, ChangeBatch, RecordedChange};
 use super::deleted::DeletedAcls;
 use super::look_ahead::LookAhead;
 use crate::cost;
-use crate::tree::{AclId, NodeRef, TreeView, path};
+use falconer_tree::{AclId, NodeRef, TreeView, path};
 use falconer_wire::record::Acl;
 use std::cell::Cell;
 

@@ -8,11 +8,11 @@
 use super::archive::ArchiveSource;
 use super::files::{ChangeFileLimits, ChangeFiles};
 use super::{ChangeBatch, ChangeRecorder};
-use crate::log::disk::{Disk, Errno};
-use crate::log::feed::{self, LogReadError};
-use crate::log::snapshot::{self, SnapshotFileError};
-use crate::tree::TreeState;
-use crate::tree::snapshot::{SnapshotLoadError, SnapshotLoader};
+use falconer_log::disk::{Disk, Errno};
+use falconer_log::feed::{self, LogReadError};
+use falconer_log::snapshot::{self, SnapshotFileError};
+use falconer_tree::TreeState;
+use falconer_tree::snapshot::{SnapshotLoadError, SnapshotLoader};
 use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;

@@ -2,7 +2,7 @@
 //! nodes had at the time.
 
 use super::feed_position;
-use crate::tree::{OpResult, TreeView};
+use falconer_tree::{OpResult, TreeView};
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::feed::{FeedChange, FeedChangeKind, FeedPosition};
 use falconer_wire::jute::{

@@ -6,8 +6,8 @@
 //! older, so an error shortens the history but never stops the server or leaves a hole.
 
 use super::{ChangeBatch, Watermarks};
-use crate::log::disk::{Disk, Errno};
 use crc32c::crc32c_append;
+use falconer_log::disk::{Disk, Errno};
 use falconer_wire::feed::FeedPosition;
 use falconer_wire::jute::JuteReader;
 use falconer_wire::zxid::Zxid;
@@ -559,7 +559,7 @@ fn remove<D: Disk>(disk: &D, file: &ChangeFile) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::disk::SimDisk;
+    use falconer_log::testing::disk::SimDisk;
     use std::ops::Range;
 
     const LIMITS: ChangeFileLimits = ChangeFileLimits {

@@ -1,7 +1,7 @@
 //! Facts about the change files that must outlast the files themselves. Each is an empty file,
 //! which needs no block on a full disk.
 
-use crate::log::disk::Disk;
+use falconer_log::disk::Disk;
 
 pub(super) struct FlagFile {
     name: &'static str,

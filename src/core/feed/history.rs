@@ -8,7 +8,7 @@
 use super::{
     ChangeAccess, ChangeBatch, FeedHub, LookAhead, ReaderScope, RecordedChange, feed_position,
 };
-use crate::tree::TreeView;
+use falconer_tree::TreeView;
 use falconer_wire::batch::Batch;
 use falconer_wire::feed::{FeedError, FeedPosition};
 use falconer_wire::limits::TURN_WORK_MAX;

@@ -6,7 +6,7 @@
 use super::deleted::DeletedAcls;
 use super::{ChangeBatch, ChangeRecorder, HistoryReach, feed_position};
 use crate::cost;
-use crate::tree::TreeState;
+use falconer_tree::TreeState;
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::feed::FeedPosition;
 use falconer_wire::limits::SMALL_SHARE;

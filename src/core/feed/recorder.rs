@@ -11,9 +11,9 @@
 //! recorder saves its node under a digest, and then moves the path into the record.
 
 use super::batch::{AclIndex, ChangeBatch, NodeState, SHARED_DATA_BYTES_MIN};
-use crate::tree::owner::NodeOwner;
-use crate::tree::replacement::PARTS;
-use crate::tree::{
+use falconer_tree::owner::NodeOwner;
+use falconer_tree::replacement::PARTS;
+use falconer_tree::{
     AclId, ApplyOptions, ApplyOutput, ChangeKind, ChangePath, NodeRef, OpResult, TreeState,
     TreeView, TxnPrefetcher, path,
 };

@@ -1,8 +1,8 @@
 //! A resumable walk over subtrees in one version of the tree: parents first, siblings in name
 //! order.
 
-use crate::tree::replacement::PARTS;
-use crate::tree::{NodeRef, TreeView, path};
+use falconer_tree::replacement::PARTS;
+use falconer_tree::{NodeRef, TreeView, path};
 use std::collections::VecDeque;
 use std::sync::Arc;
 

@@ -10,11 +10,11 @@
 
 use super::audience::BatchAudience;
 use crate::feed::{ChangeBatch, ChangeRecorder, FeedHub, is_mark};
-use crate::tree::{
+use crate::watch::{ChangeSlots, FilterProbe};
+use falconer_tree::{
     ApplyOptions, ApplyOutput, ChangeKind, ChangePath, NodeChange, OpResult, SessionRecord,
     TreeState, TreeView, TxnPrefetcher, path,
 };
-use crate::watch::{ChangeSlots, FilterProbe};
 use falconer_wire::batch::Batch;
 use falconer_wire::prefetch;
 use falconer_wire::record::Acl;

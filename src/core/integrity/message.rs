@@ -5,10 +5,10 @@
 //! reply   length u32 | 31 u8 | round u64 | 0 u8: abstains, 1 u8: holds the log, 2 u8 and digest u128: holds the log, with this digest
 //! ```
 
-use crate::zab::frame_kind::FrameKind;
-use crate::zab::message::EncodedPeerMessage;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
+use falconer_zab::frame_kind::FrameKind;
+use falconer_zab::message::EncodedPeerMessage;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DigestMessage {

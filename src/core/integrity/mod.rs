@@ -16,7 +16,7 @@ pub(crate) use message::{DigestMessage, DigestReply};
 pub(crate) use poll::DigestPoll;
 pub(crate) use schedule::ScrubSchedule;
 
-use crate::tree::TreeDamage;
+use falconer_tree::TreeDamage;
 use falconer_wire::zxid::Zxid;
 
 /// Configuration of the periodic checks.

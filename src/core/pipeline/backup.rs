@@ -5,11 +5,11 @@
 //! reading. Uncommitted data is never included.
 
 use crate::feed::ArchiveSource;
-use crate::log::disk::Disk;
-use crate::log::feed::{self, LogReadError, LogReaderMap};
-use crate::log::snapshot::SnapshotFileEncoder;
-use crate::tree::TreeView;
-use crate::tree::snapshot::SnapshotEncoder;
+use falconer_log::disk::Disk;
+use falconer_log::feed::{self, LogReadError, LogReaderMap};
+use falconer_log::snapshot::SnapshotFileEncoder;
+use falconer_tree::TreeView;
+use falconer_tree::snapshot::SnapshotEncoder;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::limits::FEED_BYTES;
 use falconer_wire::zxid::Zxid;
@@ -33,7 +33,7 @@ pub struct BackupSource {
 
 impl BackupSource {
     /// Releases the view, and describes the files to the change feed's archive. `hash_seed`: see
-    /// [`crate::tree::TreeState::with_seed`].
+    /// [`falconer_tree::TreeState::with_seed`].
     pub fn into_archive_source(self, hash_seed: u64, free_memory_bytes: u64) -> ArchiveSource {
         let BackupSource {
             cluster,

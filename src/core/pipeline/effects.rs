@@ -3,10 +3,10 @@
 use super::work::BackgroundTask;
 use crate::handoff::committed::CommittedBatch;
 use crate::handoff::message::FromSequencer;
-use crate::log::{DiskFailure, LogWriteBuffer, LogWriteId};
-use crate::tree::TreeView;
-use crate::zab::message::EncodedPeerMessage;
+use falconer_log::{DiskFailure, LogWriteBuffer, LogWriteId};
+use falconer_tree::TreeView;
 use falconer_wire::members::Members;
+use falconer_zab::message::EncodedPeerMessage;
 use std::sync::Arc;
 
 /// An action that the host performs for the pipeline, in the order emitted.

@@ -1,7 +1,7 @@
 //! What the host passes to the pipeline in each loop iteration: the time, events of peer links, and
 //! requests.
 
-use crate::peer::PeerFrame;
+use falconer_zab::peer::PeerFrame;
 
 /// The monotonic and wall clocks, read once per loop iteration.
 #[derive(Clone, Copy, Debug)]

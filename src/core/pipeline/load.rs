@@ -1,12 +1,11 @@
 //! Loads a `TreeState` from the data directory: a snapshot, then the log after it. Modifies no
 //! file; the caller decides how much to replay.
 
-use crate::log::disk::Disk;
-use crate::log::recovery::{RecoveredLog, RecoveryError};
-use crate::log::snapshot::{self, SnapshotPointer};
-use crate::tree::snapshot::{SnapshotLoadError, SnapshotLoader};
-use crate::tree::{LogReplayer, TreeState};
-use falconer_wire::batch::Batch;
+use falconer_log::disk::Disk;
+use falconer_log::recovery::{RecoveredLog, RecoveryError};
+use falconer_log::snapshot::{self, SnapshotPointer};
+use falconer_tree::snapshot::{SnapshotLoadError, SnapshotLoader};
+use falconer_tree::{LogReplayer, TreeState};
 use falconer_wire::zxid::Zxid;
 
 /// An error while loading a `TreeState`.
@@ -84,11 +83,4 @@ pub(super) fn read_snapshot<D: Disk>(
     } else {
         Err(LoadError::Other)
     }
-}
-
-/// Applies the next batch of the log without producing responses or watch events. [`LogReplayer`]
-/// is faster for many batches.
-pub fn replay(state: &mut TreeState, batch: &Batch) {
-    state.replay_unsettled(batch, false);
-    state.settle();
 }

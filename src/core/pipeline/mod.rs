@@ -7,7 +7,7 @@
 //!   ── background completions ── peer events ── requests ── next log write ── messages, snapshots
 //! ```
 //! No clocks, files, sockets or threads are used here: time is an argument, disks are behind
-//! [`crate::log::disk::Disk`], and everything else is an [`PipelineEffect`].
+//! [`falconer_log::disk::Disk`], and everything else is an [`PipelineEffect`].
 
 mod backup;
 mod effects;
@@ -25,7 +25,7 @@ pub mod work;
 pub use backup::BackupSource;
 pub use effects::{CoreControl, PipelineEffect, ShardMessage};
 pub use inputs::{ClockReading, PeerEvent, PipelineInputs};
-pub use load::{LoadError, load_snapshot, load_state, replay};
+pub use load::{LoadError, load_snapshot, load_state};
 pub use start_state::read_start_state;
 pub use steps::apply_stage::ApplyStageConfig;
 pub use steps::apply_stage::ApplyStageOptions;

@@ -4,12 +4,12 @@
 //! The directory counts as empty until it is sealed, which is possible only after its snapshot has
 //! been loaded successfully.
 
-use super::load::{LoadError, load_snapshot, replay};
-use crate::log::disk::{Disk, Errno};
-use crate::log::recovery::{FormatOptions, RecoveryError, format_with_snapshot};
-use crate::log::snapshot::{SnapshotFile, SnapshotPointer};
-use crate::tree::TreeState;
-use crate::tree::snapshot::SnapshotEncoder;
+use super::load::{LoadError, load_snapshot};
+use falconer_log::disk::{Disk, Errno};
+use falconer_log::recovery::{FormatOptions, RecoveryError, format_with_snapshot};
+use falconer_log::snapshot::{SnapshotFile, SnapshotPointer};
+use falconer_tree::TreeState;
+use falconer_tree::snapshot::SnapshotEncoder;
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{BatchBuilder, LogPosition};
 use falconer_wire::txn::{Op, Origin, Txn};
@@ -55,7 +55,7 @@ pub struct NewDataDir {
 pub struct LocalOptions {
     /// The disk id. It must be random.
     pub disk_id: u128,
-    /// The size that was passed to [`crate::log::recovery::prepare`].
+    /// The size that was passed to [`falconer_log::recovery::prepare`].
     pub segment_bytes: u64,
     /// See [`TreeState::with_seed`].
     pub hash_seed: u64,
@@ -163,10 +163,7 @@ pub fn apply(state: &mut TreeState, time_ms: i64, op: Op<'_>) {
     builder
         .push(&txn)
         .expect("a small transaction fits in an empty batch");
-    replay(
-        state,
-        &builder.close(0, Zxid::ZERO, 0, AlignedBuf::with_capacity(0)),
-    );
+    state.replay(&builder.close(0, Zxid::ZERO, 0, AlignedBuf::with_capacity(0)));
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! Derives the state from which replication starts from a recovered log.
 
-use crate::log::disk::Disk;
-use crate::log::recovery::{RecoveredLog, RecoveryError};
-use crate::zab::ZabStartState;
-use crate::zab::positions::Positions;
+use falconer_log::disk::Disk;
+use falconer_log::recovery::{RecoveredLog, RecoveryError};
+use falconer_zab::ZabStartState;
+use falconer_zab::positions::Positions;
 use std::sync::Arc;
 
 /// Reads ZAB's initial state from stable storage. Batches not known to be committed are published

@@ -7,14 +7,14 @@
 
 use super::load::{LoadError, load_state};
 use super::new_data_dir::{NewDataDir, apply, birth_epoch};
-use crate::log::disk::Disk;
-use crate::log::recovery::RecoveredLog;
-use crate::peer::lineage::rebuilt_from;
-use crate::tree::TreeState;
+use falconer_log::disk::Disk;
+use falconer_log::recovery::RecoveredLog;
+use falconer_tree::TreeState;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::members::{Member, Members};
 use falconer_wire::mutant;
 use falconer_wire::txn::Op;
+use falconer_zab::peer::lineage::rebuilt_from;
 
 /// ZooKeeper's conventional peer port.
 const PEER_PORT: u16 = 2888;

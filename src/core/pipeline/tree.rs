@@ -3,8 +3,8 @@
 use crate::feed::FeedHub;
 use crate::handoff::committed::CommittedBatch;
 use crate::integrity::DigestHistory;
-use crate::tree::snapshot::SnapshotLoadError;
-use crate::tree::{TreeState, TreeView};
+use falconer_tree::snapshot::SnapshotLoadError;
+use falconer_tree::{TreeState, TreeView};
 use falconer_wire::batch::{Batch, LogPosition};
 use std::sync::Arc;
 

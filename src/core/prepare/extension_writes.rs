@@ -9,7 +9,7 @@ use super::quota::FreedQuota;
 use super::{PlannedChange, Preparer, RequestContext, parent_of};
 use crate::acl::perm;
 use crate::keeper::stat_matches;
-use crate::tree::{NodeRef, path as paths};
+use falconer_tree::{NodeRef, path as paths};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::extension::ExtensionRequest;

@@ -14,7 +14,7 @@
 
 use super::overlay::{AclView, NodeView};
 use crate::handoff::message::WITH_LOOKUPS;
-use crate::tree::{AclId, TreeView, path as paths};
+use falconer_tree::{AclId, TreeView, path as paths};
 use falconer_wire::mutant;
 use falconer_wire::request::Request;
 use falconer_wire::zxid::Zxid;

@@ -1,7 +1,7 @@
 //! The result of validating a write, and its conversion to a transaction.
 
 use crate::acl::{self, StoredAcl};
-use crate::tree::path as paths;
+use falconer_tree::path as paths;
 use falconer_wire::code::Code;
 use falconer_wire::txn::{AclRef, Change, Op};
 use std::borrow::Cow;

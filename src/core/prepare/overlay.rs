@@ -3,10 +3,11 @@
 
 use super::lookups::AppliedChanges;
 use super::removals::BulkRemovals;
-use crate::acl::{ParsedAcl, StoredAcl};
-use crate::id_map::IdMap;
-use crate::tree::owner::NodeOwner;
-use crate::tree::{AclId, NodeRef, TreeView};
+use crate::acl::StoredAcl;
+use falconer_tree::id_map::IdMap;
+use falconer_tree::networks::ParsedAcl;
+use falconer_tree::owner::NodeOwner;
+use falconer_tree::{AclId, NodeRef, TreeView};
 use falconer_wire::record::{Acl, Stat};
 use falconer_wire::zxid::Zxid;
 use hashbrown::hash_table::{Entry, HashTable};
@@ -199,7 +200,7 @@ const RETAINED_PATH_BYTES: usize = 128 * RETAINED_CAPACITY;
 #[derive(Default)]
 pub struct Overlay {
     /// Secret seed for path hashes, because clients can find any number of collisions of
-    /// [`crate::tree::path::hash`].
+    /// [`falconer_tree::path::hash`].
     pub(super) key: u64,
     steps: OverlayQueue,
     /// The number of each path's newest entry.
@@ -313,7 +314,7 @@ impl Overlay {
         {
             let path = self.steps.path(step);
             sets.entry(
-                self.key(crate::tree::path::parent(path).unwrap_or(path))
+                self.key(falconer_tree::path::parent(path).unwrap_or(path))
                     .hash,
             )
             .or_default()

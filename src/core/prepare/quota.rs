@@ -5,7 +5,7 @@
 //! node is applied. The `TreeState` maintains the stats nodes.
 
 use super::RequestContext;
-use crate::tree::{QuotaRoot, QuotaValues, TreeView};
+use falconer_tree::{QuotaRoot, QuotaValues, TreeView};
 use falconer_wire::code::Code;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};

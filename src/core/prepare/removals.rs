@@ -4,7 +4,7 @@
 //! a hundred thousand entries. The records apply to the nodes of the `TreeState`; the overlay's own
 //! entries take precedence.
 
-use crate::id_map::IdMap;
+use falconer_tree::id_map::IdMap;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};

@@ -2,11 +2,11 @@
 
 use super::{LocalSessionConfig, MembersConfig};
 use crate::prepare::PrepareConfig;
-use crate::zab::ZabConfig;
-use crate::zab::quorum::Ensemble;
 use falconer_wire::limits::{
     FORWARDED_BYTES_MAX, LARGE_STEP_NODES, PARKED_BYTES_MAX, PROPOSED_BYTES_MAX,
 };
+use falconer_zab::ZabConfig;
+use falconer_zab::quorum::Ensemble;
 
 /// Configuration of the sequencer.
 #[derive(Clone, Debug)]

@@ -18,11 +18,11 @@ use crate::acl::identities::Identities;
 use crate::expiry_log::ExpiryLog;
 use crate::handoff::message::SubmitRequest;
 use crate::prepare::Preparer;
-use crate::tree::TreeView;
-use crate::zab::{Zab, ZabStartState};
+use falconer_tree::TreeView;
 use falconer_wire::mutant;
 use falconer_wire::txn::{Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
+use falconer_zab::{Zab, ZabStartState};
 
 /// The applied tree and the clocks at the time of an input.
 #[derive(Clone, Copy)]

@@ -2,11 +2,11 @@
 
 use crate::conn_id::ConnId;
 use crate::handoff::message::{FromSequencer, SequencerResponse};
-use crate::zab::ZabEffect;
-use crate::zab::message::EncodedPeerMessage;
 use falconer_wire::batch::Batch;
 use falconer_wire::members::Members;
 use falconer_wire::zxid::Zxid;
+use falconer_zab::ZabEffect;
+use falconer_zab::message::EncodedPeerMessage;
 use std::collections::VecDeque;
 use std::sync::Arc;
 

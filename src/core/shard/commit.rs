@@ -9,7 +9,7 @@ use super::write::submits::DeferredResponse;
 use crate::conn_id::ConnId;
 use crate::handoff::committed::CommittedBatch;
 use crate::handoff::message::{FromSequencer, SequencerResponse};
-use crate::tree::{OpResult, TreeView};
+use falconer_tree::{OpResult, TreeView};
 use falconer_wire::txn::{ArchivedOp, Origin};
 use std::sync::Arc;
 
@@ -303,7 +303,7 @@ impl Shard {
 mod tests {
     use super::*;
     use crate::shard::ShardConfig;
-    use crate::tree::TreeState;
+    use falconer_tree::TreeState;
     use falconer_wire::aligned::AlignedBuf;
     use falconer_wire::batch::BatchBuilder;
     use falconer_wire::code::Code;

@@ -45,11 +45,11 @@ pub use session::login_throttle;
 pub use write::credit::CreditPool;
 
 use crate::handoff::message::ToSequencer;
-use crate::timing::earliest;
-use crate::tree::TreeView;
 use crate::watch::Watches;
 use connection::conn::{ClientConn, ConnPhase};
 use context::ShardContext;
+use falconer_tree::TreeView;
+use falconer_wire::deadline::earliest;
 use falconer_wire::zxid::Zxid;
 use limits::client_limit::ClientLimit;
 use std::sync::Arc;

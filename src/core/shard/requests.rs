@@ -11,7 +11,7 @@ use super::{Shard, ShardAction};
 use crate::conn_id::ConnId;
 use crate::cost;
 use crate::handoff::message::{ToSequencer, is_sequenced};
-use crate::tree::PREFETCHED_TOGETHER;
+use falconer_tree::PREFETCHED_TOGETHER;
 use falconer_wire::code::Code;
 use falconer_wire::limits::{INPUT_SLACK_BYTES, OUTPUT_BYTES_MAX};
 use falconer_wire::request::{Request, leading_path, opcode};

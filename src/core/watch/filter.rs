@@ -6,7 +6,7 @@
 
 use super::recursive::{ancestor_ends, level};
 use super::{CHILD_TABLE, DATA, PERSISTENT, RECURSIVE};
-use crate::tree::{ChangeKind, path};
+use falconer_tree::{ChangeKind, path};
 use falconer_wire::record::event;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};

@@ -28,9 +28,9 @@ pub(crate) use filter::{ChangeSlots, FilterProbe};
 use recursive::LastSearch;
 
 use crate::conn_id::ConnId;
-use crate::id_map::IdMap;
-use crate::tree::index::SlotIndex;
-use crate::tree::slab::Slab;
+use falconer_tree::id_map::IdMap;
+use falconer_tree::index::SlotIndex;
+use falconer_tree::slab::Slab;
 use falconer_wire::record::event;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,7 @@
 //! Tests that compare the watch tables with a naive model of ZooKeeper's rules.
 
 use super::*;
-use crate::tree::{ChangeKind, path};
+use falconer_tree::{ChangeKind, path};
 use proptest::prelude::*;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -336,7 +336,7 @@ fn compare(watches: &Watches, model: &WatchModel) {
     });
     let anchors = recursive.filter_map(|(path, _)| recursive::anchor(path));
     assert_eq!(
-        watches.paths.len(),
+        watches.paths.count(),
         data.keys()
             .chain(child.keys())
             .map(String::as_str)
@@ -472,7 +472,7 @@ fn a_bounded_search_leaves_deep_watches_to_their_connections() {
     }
     assert_eq!(notifications, Vec::from_iter(1..=300));
     assert!(
-        watches.anchored.is_empty() && watches.paths.len() == 0 && watches.backlog_bytes() == 0
+        watches.anchored.is_empty() && watches.paths.count() == 0 && watches.backlog_bytes() == 0
     );
 }
 
@@ -492,7 +492,7 @@ fn a_deletion_fires_once_and_removes_both_watches() {
     assert_eq!(fire(&mut watches, "/a/b", 1), notified);
     assert_eq!(fire(&mut watches, "/a/b", 1), [(2, event::NODE_DELETED)]);
     watches.drop_conn(ConnId(2), usize::MAX);
-    assert!(watches.is_empty() && watches.recursive.is_empty() && watches.paths.len() == 0);
+    assert!(watches.is_empty() && watches.recursive.is_empty() && watches.paths.count() == 0);
 }
 
 #[test]

@@ -7,7 +7,7 @@
 //! budget.
 
 use super::{ANCHOR, RECURSIVE, WatchAudience, Watches};
-use crate::tree::path::{ROOT, levels};
+use falconer_tree::path::{ROOT, levels};
 use std::hash::Hasher;
 
 /// Tree level of anchors. The root is level 0.

@@ -34,15 +34,15 @@ use falconer_admin::{
 use falconer_config::{AdminSection, Settings};
 use falconer_core::conn_id::ConnId;
 use falconer_core::keeper::KeeperProfile;
-use falconer_core::log::snapshot;
 use falconer_core::sequencer::SequencerQueueStats;
 use falconer_core::shard::sampler::{RequestSample, SlowRequest};
 use falconer_core::shard::{self, ShardCounters, WatchSample};
 use falconer_core::timing::{LatencyHistogram, SizeStats, WriteStage};
-use falconer_core::tree::TreeView;
 use falconer_core::watch::WatchTableCursor;
-use falconer_core::zab::priority::LeadershipMove;
+use falconer_log::snapshot;
+use falconer_tree::TreeView;
 use falconer_wire::operation::Operation;
+use falconer_zab::priority::LeadershipMove;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;

@@ -224,15 +224,11 @@ mod tests {
             )
             .finish();
         tracing::subscriber::with_default(subscriber, || {
-            assert!(
-                tracing::enabled!(target: "falconer_core::zab::election", tracing::Level::DEBUG)
-            );
+            assert!(tracing::enabled!(target: "falconer_zab::election", tracing::Level::DEBUG));
             assert!(
                 tracing::enabled!(target: "falconer_runtime::peer::driver", tracing::Level::DEBUG)
             );
-            assert!(
-                !tracing::enabled!(target: "falconer_core::tree::apply", tracing::Level::DEBUG)
-            );
+            assert!(!tracing::enabled!(target: "falconer_tree::apply", tracing::Level::DEBUG));
         });
     }
 

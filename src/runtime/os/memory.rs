@@ -3,8 +3,8 @@
 
 use super::{cgroup, sys};
 use falconer_core::shard::MemoryMeter;
-use falconer_core::tree::{self, PrefaultTask};
 use falconer_host::memory::AvailableMemory;
+use falconer_tree::{self as tree, PrefaultTask};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{LazyLock, mpsc};

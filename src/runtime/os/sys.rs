@@ -482,7 +482,7 @@ pub fn send_signal(child: &Child, signal: i32, group: bool) {
     unsafe { libc::kill(if group { -process } else { process }, signal) };
 }
 
-/// Returns a random secret for [`falconer_core::tree::TreeState::with_seed`].
+/// Returns a random secret for [`falconer_tree::TreeState::with_seed`].
 pub fn hash_seed() -> u64 {
     let mut seed = [0; 8];
     getrandom::fill(&mut seed).expect("cannot get random bytes from the kernel");

@@ -10,9 +10,9 @@
 //! of a second process with its id. `secr` carries the fingerprints of the sender's peer secrets.
 
 use super::fingerprints::SecretFingerprints;
-use falconer_core::zab::frame_kind::FrameKind;
-use falconer_core::zab::message::EncodedPeerMessage;
 use falconer_wire::limits::PEER_FRAME_BYTES_MAX;
+use falconer_zab::frame_kind::FrameKind;
+use falconer_zab::message::EncodedPeerMessage;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv6Addr};

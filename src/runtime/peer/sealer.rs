@@ -3,8 +3,8 @@
 
 use crate::ring::SendBuffer;
 use falconer_auth::tls::PeerTlsSession;
-use falconer_core::peer::{FrameMac, MAC_BYTES, PING, frame_around};
-use falconer_core::zab::message::EncodedPeerMessage;
+use falconer_zab::message::EncodedPeerMessage;
+use falconer_zab::peer::{FrameMac, MAC_BYTES, PING, frame_around};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Message heads and batches longer than this are sent in place instead of being copied.

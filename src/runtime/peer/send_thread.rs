@@ -8,7 +8,7 @@ use super::sealer::SharedSealer;
 use crate::os::abort::AbortOnPanic;
 use crate::os::sys;
 use crate::ring::{SendBuffer, SocketToken};
-use falconer_core::zab::message::EncodedPeerMessage;
+use falconer_zab::message::EncodedPeerMessage;
 use socket2::SockRef;
 use std::io::{self, IoSlice};
 use std::os::fd::OwnedFd;

@@ -15,9 +15,9 @@ mod uring;
 
 use crate::os::sys::Waker;
 use epoll::Epoll;
-use falconer_core::log::LogWriteBuffer;
-use falconer_core::peer::ReceiveBuffers;
+use falconer_log::LogWriteBuffer;
 use falconer_wire::batch::Batch;
+use falconer_zab::peer::ReceiveBuffers;
 use std::io;
 use std::os::fd::{OwnedFd, RawFd};
 use std::sync::Arc;

@@ -7,11 +7,9 @@ use crate::os::files::FileDisk;
 use crate::survey::{SurveyOptions, survey};
 use falconer_admin::status::ServerStatus;
 use falconer_config::Settings;
-use falconer_core::log::disk::Disk;
-use falconer_core::log::initial::{
-    TAKEOVER_MARKER, discard_unsealed_takeover, is_unsealed_takeover,
-};
-use falconer_core::log::recovery::RecoveryError;
+use falconer_log::disk::Disk;
+use falconer_log::initial::{TAKEOVER_MARKER, discard_unsealed_takeover, is_unsealed_takeover};
+use falconer_log::recovery::RecoveryError;
 use falconer_wire::members::bracketed;
 use std::time::Duration;
 

@@ -7,7 +7,7 @@
 use super::ZkLearnerListeners;
 use crate::control::ServerShared;
 use falconer_core::conn_id::ConnId;
-use falconer_core::tree::TreeView;
+use falconer_tree::TreeView;
 use falconer_zookeeper::packet::ZkLearnerPacket;
 use falconer_zookeeper::{ZkInput, ZkReadErrorKind, write_streamed};
 use std::io::{self, Write};

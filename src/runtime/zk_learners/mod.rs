@@ -17,7 +17,7 @@ use crate::peer::links::{LinkFailureKind, LinkFailureSource, LinkFailureThrottle
 use falconer_config::{LearnersSection, Settings};
 use falconer_core::conn_id::ConnId;
 use falconer_core::pipeline::{ClockReading, CoreControl};
-use falconer_core::tree::TreeView;
+use falconer_tree::TreeView;
 use falconer_zookeeper::learners::{ZkLearnerEffect, ZkLearners, ZkLearnersConfig};
 use links::{ZkLearnerEvent, ZkLearnerMailbox, ZkLearnerOutput, ZkLearnerSender};
 use std::collections::BTreeMap;

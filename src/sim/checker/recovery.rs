@@ -4,7 +4,7 @@
 
 use super::sessions::CheckedSessionClock;
 use super::{CheckedConnId, ClientChecker};
-use falconer_core::tree::TreeView;
+use falconer_tree::TreeView;
 
 /// The owner of a recovered session until a client resumes it.
 const NO_CONNECTION: CheckedConnId = CheckedConnId(u64::MAX);

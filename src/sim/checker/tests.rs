@@ -1,7 +1,7 @@
 //! Tests that each check accepts a correct history and rejects an incorrect one.
 
 use super::*;
-use falconer_core::tree::TreeState;
+use falconer_tree::TreeState;
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, BatchBuilder};
 use falconer_wire::code::Code;
@@ -72,7 +72,7 @@ fn created(path: &str, owner: i64, parent_creates: u32) -> Op<'_> {
 fn made(path: &str, owner: i64, parent_creates: u32) -> Change<'_> {
     Change::Create {
         path,
-        path_hash: falconer_core::tree::path::hash(path),
+        path_hash: falconer_tree::path::hash(path),
         data: None,
         acl: None,
         owner,

@@ -2,7 +2,7 @@
 //! client read.
 
 use super::{ClientChecker, violated};
-use falconer_core::tree::TreeView;
+use falconer_tree::TreeView;
 use falconer_wire::record::Acl;
 
 impl ClientChecker {

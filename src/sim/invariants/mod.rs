@@ -5,13 +5,13 @@
 mod recovery;
 
 use crate::faulty_peer::ProtocolFacts;
-use falconer_core::zab::message::{EpochKind, PeerMessage};
-use falconer_core::zab::quorum::Ensemble;
-use falconer_core::zab::voters::members_in;
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::data_format;
 use falconer_wire::txn::ArchivedOp;
 use falconer_wire::zxid::Zxid;
+use falconer_zab::message::{EpochKind, PeerMessage};
+use falconer_zab::quorum::Ensemble;
+use falconer_zab::voters::members_in;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The replication invariant checker. Servers are indexed by id.

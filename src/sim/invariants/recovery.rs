@@ -2,9 +2,9 @@
 //! data.
 
 use super::{InvariantChecker, ObservedServer};
-use falconer_core::zab::quorum::Ensemble;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
+use falconer_zab::quorum::Ensemble;
 
 impl InvariantChecker {
     /// Checks that the recovered tree, which ends at `kept`, has all that `survivor` could have

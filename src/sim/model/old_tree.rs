@@ -2,12 +2,10 @@
 //! includes a session that ends immediately and a node with a future zxid.
 
 use super::{AclList, Model, ModelNodeVersion, name, parent};
-use falconer_core::tree::AclId;
-use falconer_core::tree::SessionRecord;
-use falconer_core::tree::replacement::PARTS;
-use falconer_core::tree::snapshot::{
-    NodeRecord, encode_acl, encode_end, encode_head, encode_session,
-};
+use falconer_tree::AclId;
+use falconer_tree::SessionRecord;
+use falconer_tree::replacement::PARTS;
+use falconer_tree::snapshot::{NodeRecord, encode_acl, encode_end, encode_head, encode_session};
 use falconer_wire::record::{Acl, Stat};
 use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;

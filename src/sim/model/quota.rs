@@ -3,9 +3,9 @@
 
 use super::Model;
 use crate::request::SimRequest;
-use falconer_core::testing::random::SimRng;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
+use falconer_wire::random::SimRng;
 use falconer_wire::record::Acl;
 use falconer_wire::request::opcode;
 

@@ -2,7 +2,7 @@
 //! when history is lost deliberately.
 
 use super::{Model, ModelMembership, ModelNodeHistory, ModelNodeVersion};
-use falconer_core::tree::TreeView;
+use falconer_tree::TreeView;
 use falconer_wire::zxid::Zxid;
 use std::rc::Rc;
 

@@ -17,10 +17,6 @@ use falconer_core::handoff::lease::ServerLease;
 use falconer_core::handoff::message::{FromSequencer, next_record};
 use falconer_core::handoff::wake::BatchProbes;
 use falconer_core::integrity::IntegrityConfig;
-use falconer_core::log::recovery::RecoveredLog;
-use falconer_core::log::snapshot::SnapshotPointer;
-use falconer_core::log::{LogWriteBuffer, LogWriteId};
-use falconer_core::peer::{PeerAddress, Roster};
 use falconer_core::pipeline::LoadPermit;
 use falconer_core::pipeline::work::{BackgroundTask, LaneWorker, TaskLane, TaskResult};
 use falconer_core::pipeline::{
@@ -30,13 +26,17 @@ use falconer_core::pipeline::{
 use falconer_core::pipeline::{PipelineParts, read_start_state};
 use falconer_core::shard::ShardShared;
 use falconer_core::shard::{LongRead, Shard, ShardAction, ShardConfig};
-use falconer_core::testing::disk::SimDisk;
-use falconer_core::tree::TreeView;
-use falconer_core::zab::message::EncodedPeerMessage;
+use falconer_log::recovery::RecoveredLog;
+use falconer_log::snapshot::SnapshotPointer;
+use falconer_log::testing::disk::SimDisk;
+use falconer_log::{LogWriteBuffer, LogWriteId};
+use falconer_tree::TreeView;
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::limits::COMMIT_RING_SLOTS;
 use falconer_wire::members::Members;
 use falconer_wire::zxid::Zxid;
+use falconer_zab::message::EncodedPeerMessage;
+use falconer_zab::peer::{PeerAddress, Roster};
 use memory::SmallPool;
 use settings::{
     HASH_SEED, SCRUB_INTERVAL_MS, TICK_MS, feed_config, log_config, node_config, pipeline_config,
@@ -204,9 +204,9 @@ impl PipelineInputs for SimPipelineInputs<'_> {
 
 impl SimProcess {
     /// Ends the process, which only a disk failure may cause.
-    pub(crate) fn die(&mut self, failure: &falconer_core::log::DiskFailure) {
+    pub(crate) fn die(&mut self, failure: &falconer_log::DiskFailure) {
         assert!(
-            failure.errno == falconer_core::log::disk::Errno::EIO,
+            failure.errno == falconer_log::disk::Errno::EIO,
             "the server exits although its disk has not failed: {failure}"
         );
         self.outs.push(ProcessEffect::Died);

@@ -4,24 +4,24 @@ use crate::model::access::{self, SUPER};
 use falconer_core::acl::AuthConfig;
 use falconer_core::feed::FeedConfig;
 use falconer_core::keeper::{KeeperProfile, WriteRules};
-use falconer_core::log::LogConfig;
-use falconer_core::peer::{PeerAddress, Roster};
 use falconer_core::pipeline::{ApplyStageConfig, ApplyStageOptions, PipelineConfig};
 use falconer_core::prepare::PrepareConfig;
 use falconer_core::sequencer::{
     LocalSessionConfig, MembersConfig, SequencerConfig, SequencerQueueLimits,
 };
 use falconer_core::shard::ShardConfig;
-use falconer_core::testing::random::SimRng;
-use falconer_core::tree::TreeState;
-use falconer_core::zab::ZabConfig;
-use falconer_core::zab::priority::DEFAULT_PRIORITY;
+use falconer_log::LogConfig;
+use falconer_tree::TreeState;
 use falconer_wire::data_format;
 use falconer_wire::limits::{
     COMMIT_WINDOW_US_DEFAULT, DISK_LAG_BYTES_MAX, FRAME_BYTES_MAX, LARGE_STEP_NODES,
     PEER_WINDOW_BYTES, READ_WORK_MAX, TURN_WORK_MAX,
 };
 use falconer_wire::members::{Member, Members};
+use falconer_wire::random::SimRng;
+use falconer_zab::ZabConfig;
+use falconer_zab::peer::{PeerAddress, Roster};
+use falconer_zab::priority::DEFAULT_PRIORITY;
 
 /// Interval of shard reports to the pipeline and of session checks.
 pub(super) const TICK_MS: u64 = 50;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::checker::violated;
 use falconer_core::handoff::lease::LEASE_MS_MIN;
-use falconer_core::tree::TreeView;
+use falconer_tree::TreeView;
 use falconer_wire::batch::Batch;
 use falconer_wire::txn::ArchivedOp;
 

@@ -2,7 +2,7 @@
 //! must never get a link (M2).
 
 use super::*;
-use falconer_core::peer::{
+use falconer_zab::peer::{
     IdHolders, IdStandby, IdVerdict, PeerHandshake, PeerHello, PeerSecretKey,
 };
 

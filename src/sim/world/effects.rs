@@ -4,11 +4,11 @@
 use super::*;
 use crate::process::{PendingLogWrite, ThreadNotice};
 
-use falconer_core::log::disk::Errno;
 use falconer_core::pipeline::work::{BackgroundTask, FatalDiskError};
 use falconer_core::sequencer::LinkFrame;
-use falconer_core::testing::disk::DiskFault;
-use falconer_core::zab::message::EncodedPeerMessage;
+use falconer_log::disk::Errno;
+use falconer_log::testing::disk::DiskFault;
+use falconer_zab::message::EncodedPeerMessage;
 
 use falconer_wire::limits::SNAPSHOT_CHUNK_BYTES;
 use falconer_wire::zxid::Zxid;
@@ -43,7 +43,7 @@ impl World {
                 }
                 ProcessEffect::Truncated(to) => self.invariants.truncated(server, to),
                 ProcessEffect::Published(batch) => {
-                    let before = falconer_core::zab::voters::members_in(&batch)
+                    let before = falconer_zab::voters::members_in(&batch)
                         .map(|_| self.invariants.ensemble().clone());
                     if self.invariants.published(server, &batch) {
                         if let Some(before) = &before {

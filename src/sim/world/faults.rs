@@ -6,13 +6,13 @@ use crate::faulty_peer;
 use crate::preload::SimPreload;
 use crate::process::SimThread;
 use crate::request::ReconfigSpec;
-use falconer_core::log::recovery::RecoveredLog;
-use falconer_core::log::verdict::{Peers, Verdict};
 use falconer_core::pipeline::{ANSWERS_MS, LoadError};
-use falconer_core::testing::disk::DiskFault;
-use falconer_core::zab::voters::members_in;
+use falconer_log::recovery::RecoveredLog;
+use falconer_log::testing::disk::DiskFault;
+use falconer_log::verdict::{Peers, Verdict};
 use falconer_wire::batch::Batch;
 use falconer_wire::members::Members;
+use falconer_zab::voters::members_in;
 
 use std::rc::Rc;
 

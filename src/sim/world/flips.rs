@@ -4,7 +4,7 @@ use super::*;
 use crate::large_tree;
 use crate::plan::FlipSite;
 use falconer_core::integrity::Repair;
-use falconer_core::tree::BitFlip;
+use falconer_tree::BitFlip;
 
 impl World {
     /// Injects [`Fault::FlipBit`]. Tries again later if the server has no suitable node or is

@@ -2,7 +2,7 @@
 //! accepts writes (L9).
 
 use super::*;
-use falconer_core::zab::stop::{ReadyVoter, quorum_without};
+use falconer_zab::stop::{ReadyVoter, quorum_without};
 
 /// Election timeouts after the exit by which a leader without a quorum has stepped down, and by
 /// which the others must accept writes.

@@ -3,7 +3,7 @@
 
 use super::*;
 use falconer_core::pipeline::Pipeline;
-use falconer_core::tree::TreeState;
+use falconer_tree::TreeState;
 use std::sync::LazyLock;
 
 /// Covers a restart of the leader and the election.

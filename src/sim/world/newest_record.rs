@@ -3,11 +3,11 @@
 //! A crash during a header's write leaves the old record, which is the order that could hide a
 //! loss. The tests of the log also cut the power while the record is being written.
 
-use falconer_core::log::disk::{Disk, Errno};
-use falconer_core::log::recovery::RecoveredLog;
-use falconer_core::log::superblock::Superblock;
-use falconer_core::log::{LogWriteBuffer, newest};
-use falconer_core::testing::disk::SimDisk;
+use falconer_log::disk::{Disk, Errno};
+use falconer_log::recovery::RecoveredLog;
+use falconer_log::superblock::Superblock;
+use falconer_log::testing::disk::SimDisk;
+use falconer_log::{LogWriteBuffer, newest};
 
 /// A server that cannot write the record runs without one.
 pub(super) fn begin_run(disk: &SimDisk, found: &RecoveredLog) {

@@ -3,12 +3,12 @@
 //! with its old data.
 
 use super::*;
-use falconer_core::log::EpochPromise;
-use falconer_core::log::loss::describe_loss;
-use falconer_core::peer::{PeerHandshake, PeerHello, PeerSecretKey};
 use falconer_core::pipeline::new_data_dir::LocalOptions;
 use falconer_core::pipeline::survivor::Survivor;
+use falconer_log::EpochPromise;
+use falconer_log::loss::describe_loss;
 use falconer_wire::link_version;
+use falconer_zab::peer::{PeerHandshake, PeerHello, PeerSecretKey};
 use std::rc::Rc;
 
 /// A server that runs on the data of the abandoned ensemble.

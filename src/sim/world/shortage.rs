@@ -2,8 +2,8 @@
 //! with errors that must not be fatal.
 
 use super::*;
-use falconer_core::log::disk::Errno;
-use falconer_core::testing::disk::DiskFault;
+use falconer_log::disk::Errno;
+use falconer_log::testing::disk::DiskFault;
 
 /// ENOSPC as on a copy-on-write file system, EMFILE, ENOMEM and EAGAIN.
 const ERRORS: [Errno; 4] = [Errno::ENOSPC, Errno(24), Errno(12), Errno(11)];

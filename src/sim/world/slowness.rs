@@ -4,7 +4,7 @@ use super::*;
 use crate::net::LinkSpeed;
 use crate::plan::WorkloadFocus;
 use falconer_core::handoff::lease::lease_ms;
-use falconer_core::zab::message::EncodedPeerMessage;
+use falconer_zab::message::EncodedPeerMessage;
 
 const CHECK_EVERY_MS: u64 = 100;
 /// Allowance for an election with slow disks or long round trips, including campaigns that fail and

@@ -3,7 +3,7 @@
 use super::*;
 use crate::plan::WorkloadFocus;
 use crate::regressions::SavedPlan;
-use falconer_core::zab::priority::LeadershipMove;
+use falconer_zab::priority::LeadershipMove;
 use std::path::Path;
 
 /// Rare code paths that the test's plans must reach.

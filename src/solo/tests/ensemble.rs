@@ -10,9 +10,6 @@ use falconer_core::handoff::message::{
     op,
 };
 use falconer_core::sequencer::{Sequencer, SequencerEffect};
-use falconer_core::zab::message::{EncodedPeerMessage, PeerMessage};
-use falconer_core::zab::quorum::Ensemble;
-use falconer_core::zab::{RoleStatus, ZabConfig, ZabEffect, ZabStartState};
 use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::extension::opcode::LEAD;
 use falconer_wire::limits::LARGE_STEP_NODES;
@@ -20,6 +17,9 @@ use falconer_wire::link_version;
 use falconer_wire::record::AuthId;
 use falconer_wire::request::AclList;
 use falconer_wire::zxid::Zxid;
+use falconer_zab::message::{EncodedPeerMessage, PeerMessage};
+use falconer_zab::quorum::Ensemble;
+use falconer_zab::{RoleStatus, ZabConfig, ZabEffect, ZabStartState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

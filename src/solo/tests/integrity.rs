@@ -2,13 +2,13 @@
 
 use super::*;
 use falconer_core::integrity::{Corruption, IntegrityConfig, Repair};
-use falconer_core::log::disk::Disk;
-use falconer_core::log::snapshot::SnapshotFile;
 use falconer_core::pipeline::work::{BackgroundTask, LaneWorker, SnapshotSource, TaskResult};
 use falconer_core::pipeline::{CoreControl, PipelineEffect};
-use falconer_core::testing::disk::SimDisk;
-use falconer_core::tree::snapshot::SnapshotEncoder;
-use falconer_core::tree::{BitFlip, TreeDamage};
+use falconer_log::disk::Disk;
+use falconer_log::snapshot::SnapshotFile;
+use falconer_log::testing::disk::SimDisk;
+use falconer_tree::snapshot::SnapshotEncoder;
+use falconer_tree::{BitFlip, TreeDamage};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 

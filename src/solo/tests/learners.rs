@@ -4,8 +4,8 @@
 use super::*;
 use falconer_core::conn_id::ConnId;
 use falconer_core::handoff::committed::CommittedBatch;
-use falconer_core::tree::{ChangeKind, TreeView};
 use falconer_core::zk_password::password;
+use falconer_tree::{ChangeKind, TreeView};
 use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::request::AclList;
 use falconer_wire::request::opcode;

@@ -10,7 +10,7 @@ use falconer_core::integrity::IntegrityConfig;
 use falconer_core::prepare::PrepareConfig;
 use falconer_core::sequencer::{LocalSessionConfig, MembersConfig, ReapConfig, SequencerConfig};
 use falconer_core::shard::{ConnectionCounts, ShardAction, ShardConfig};
-use falconer_core::tree::TreeState;
+use falconer_tree::TreeState;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::jute::JuteReader;

@@ -2,8 +2,8 @@
 
 use super::*;
 use falconer_auth::digest;
-use falconer_core::tree::replacement::PARTS;
-use falconer_core::tree::snapshot::SnapshotEncoder;
+use falconer_tree::replacement::PARTS;
+use falconer_tree::snapshot::SnapshotEncoder;
 use falconer_wire::extension::ExtensionRequest;
 
 const REPLACE: Request<'static> = Request::Extension(ExtensionRequest::Replace);

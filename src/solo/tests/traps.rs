@@ -2,8 +2,8 @@
 //! tests, which use third-party clients.
 
 use super::*;
-use falconer_core::tree::TreeView;
-use falconer_core::tree::snapshot::{SnapshotEncoder, SnapshotLoader};
+use falconer_tree::TreeView;
+use falconer_tree::snapshot::{SnapshotEncoder, SnapshotLoader};
 use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::record::event;
 use falconer_wire::request::AclList;

@@ -14,10 +14,9 @@ use super::{
     ImportWarning, ZkDataFiles, ZkHistory, ZkLoadError, ZkTreeRecords, load, snapshot,
     write_snapshot,
 };
-use falconer_core::pipeline;
-use falconer_core::tree::TreeState;
-use falconer_core::tree::owner::NodeOwner;
-use falconer_core::tree::snapshot::SnapshotLoader;
+use falconer_tree::TreeState;
+use falconer_tree::owner::NodeOwner;
+use falconer_tree::snapshot::SnapshotLoader;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
@@ -293,7 +292,7 @@ fn a_checkpoint_and_the_converted_log_give_the_imported_state() {
             }
             converter.close_batch();
             for batch in &converter.take_batches() {
-                pipeline::replay(&mut state, batch);
+                state.replay(batch);
             }
             let found = (
                 state.skipped_changes(),

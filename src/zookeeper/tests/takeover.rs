@@ -2,9 +2,9 @@
 //! servers follow it during the switch and must end up with every write that it ever committed.
 
 use crate::{CutoverPlan, CutoverStep, TakeoverMarker, ZkFollower, ZkLeaderPacket, ZkLinkPhase};
-use falconer_core::testing::random::SimRng;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::jute;
+use falconer_wire::random::SimRng;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;

@@ -1,6 +1,6 @@
 //! The bounds of each search, and the known bugs that the searches must find.
 
-use falconer_core::zab::quorum::Ensemble;
+use falconer_zab::quorum::Ensemble;
 use std::fmt;
 
 pub const SERVERS: [u16; 3] = [1, 2, 3];

@@ -3,8 +3,8 @@
 use crate::bounds::SERVERS;
 use crate::logs::{Log, Logs};
 use crate::server::{Output, Shared};
-use falconer_core::zab::quorum::Ensemble;
 use falconer_wire::zxid::Zxid;
+use falconer_zab::quorum::Ensemble;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct History {

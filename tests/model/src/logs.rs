@@ -1,12 +1,12 @@
 //! All logs that the search has met. Batches are hash-chained, so a log is identified by its last
 //! batch.
 
-use falconer_core::log::AckWatermark;
-use falconer_core::zab::quorum::Ensemble;
-use falconer_core::zab::voters::members_in;
+use falconer_log::AckWatermark;
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::txn::ArchivedOp;
 use falconer_wire::zxid::Zxid;
+use falconer_zab::quorum::Ensemble;
+use falconer_zab::voters::members_in;
 use rustc_hash::FxHashMap;
 use std::sync::Arc;
 

@@ -8,7 +8,7 @@ use crate::bounds::{Bounds, Budget, DiskFault, EPOCHS_MAX, SERVERS, Voters};
 use crate::server::{Input, Shared};
 use crate::servers::{ServerState, Servers};
 use crate::world::{Queue, World};
-use falconer_core::zab::explore::Timeout;
+use falconer_zab::explore::Timeout;
 use rustc_hash::FxHashMap;
 use stateright::{Model, Property};
 use std::sync::{Mutex, MutexGuard};

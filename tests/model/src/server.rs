@@ -5,17 +5,17 @@
 use crate::bounds::{Bounds, SERVERS, Voters};
 use crate::logs::{Log, Logs};
 use crate::messages::{Message, Messages, OLD_ROUND};
-use falconer_core::log::{AckWatermark, EpochPromise};
-use falconer_core::zab::explore::{CURRENT_ROUND, Drawn, ExploredZab, NOW_MS, Timeout};
-use falconer_core::zab::message::{EncodedPeerMessage, EpochKind, PeerMessage};
-use falconer_core::zab::positions::Positions;
-use falconer_core::zab::{RoleChange, RoleStatus, ZabConfig, ZabEffect, ZabStartState};
+use falconer_log::{AckWatermark, EpochPromise};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, BatchBuilder, LogPosition};
 use falconer_wire::code::Code;
 use falconer_wire::txn::{Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
 use falconer_wire::{data_format, link_version};
+use falconer_zab::explore::{CURRENT_ROUND, Drawn, ExploredZab, NOW_MS, Timeout};
+use falconer_zab::message::{EncodedPeerMessage, EpochKind, PeerMessage};
+use falconer_zab::positions::Positions;
+use falconer_zab::{RoleChange, RoleStatus, ZabConfig, ZabEffect, ZabStartState};
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Input {

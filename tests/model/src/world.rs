@@ -6,9 +6,9 @@ use crate::bounds::{SERVERS, Voters};
 use crate::history::{History, membership};
 use crate::server::{Input, Output};
 use crate::servers::{ServerState, Servers};
-use falconer_core::zab::RoleStatus;
-use falconer_core::zab::explore::Timeout;
 use falconer_wire::txn::ArchivedOp;
+use falconer_zab::RoleStatus;
+use falconer_zab::explore::Timeout;
 
 /// More steps than an ensemble needs to handle all its messages.
 const SETTLE_STEPS_MAX: usize = 5000;

@@ -3,8 +3,8 @@
 //! Prints one line of JSON and deletes its file.
 
 use clap::Parser;
-use falconer_core::log::LogWriteBuffer;
 use falconer_limits::log::{FILE_BYTES, LogFile};
+use falconer_log::LogWriteBuffer;
 use falconer_runtime::Waker;
 use falconer_runtime::ring::{IoBackend, IoRing, WRITES_MAX, WriteTarget};
 use falconer_wire::aligned::AlignedBuf;

@@ -15,8 +15,8 @@ use crate::mirror::wrapped_counters::{self, CountingNode, GivenCounter, HighestN
 use crate::path::{ROOT, child, join};
 use crate::subtree::transfer::sequence::{counter, parent};
 use crate::subtree::walk::typed_stat;
-use falconer_core::tree::path::CONFIG;
 use falconer_runtime::logging::stderr_line;
+use falconer_tree::path::CONFIG;
 use falconer_wire::code::Code;
 use falconer_wire::record::Stat;
 use falconer_wire::request::Request;

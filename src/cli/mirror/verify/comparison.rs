@@ -5,8 +5,8 @@ use super::census::{Census, CensusNode, QUOTAS};
 use super::reaped::ReapedNodes;
 use crate::path::{ROOT, below};
 use crate::subtree::walk::SYSTEM;
-use falconer_core::tree::owner::NodeOwner;
-use falconer_core::tree::path::CONFIG;
+use falconer_tree::owner::NodeOwner;
+use falconer_tree::path::CONFIG;
 use std::ops::Bound;
 use xxhash_rust::xxh3::xxh3_128;
 

@@ -4,7 +4,7 @@
 
 use super::census::{Census, CensusNode};
 use crate::subtree::transfer::sequence::parent;
-use falconer_core::tree::owner::NodeOwner;
+use falconer_tree::owner::NodeOwner;
 use std::collections::BTreeSet;
 
 #[derive(Default)]

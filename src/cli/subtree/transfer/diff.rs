@@ -10,8 +10,8 @@ use crate::error::CliError;
 use crate::path::below;
 use crate::subtree::acls::AclPool;
 use crate::subtree::walk::walk_order;
-use falconer_core::tree::owner::NodeOwner;
 use falconer_runtime::logging::stderr_line;
+use falconer_tree::owner::NodeOwner;
 use std::collections::HashMap;
 use std::iter::{Peekable, successors};
 

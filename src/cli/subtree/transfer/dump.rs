@@ -15,7 +15,7 @@ use crate::output::NodeDataJson;
 use crate::path;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use falconer_core::tree::owner::{NodeOwner, TTL_MS_MAX};
+use falconer_tree::owner::{NodeOwner, TTL_MS_MAX};
 use falconer_wire::acl_text::{self, EncodedAcl};
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read, Write};

@@ -11,7 +11,7 @@ use super::sequence::{self, parent};
 use crate::connection::{ClientConnection, WINDOW};
 use crate::error::CliError;
 use crate::path::{ROOT, child};
-use falconer_core::tree::owner::NodeOwner;
+use falconer_tree::owner::NodeOwner;
 use falconer_wire::code::Code;
 use falconer_wire::request::Request;
 use std::collections::HashSet;

@@ -12,7 +12,7 @@ use crate::pipeline::effects::{PipelineEffect, ShardMessage};
 use crate::pipeline::work::tree_tasks::LargeBatch;
 use crate::pipeline::work::{BackgroundTask, ValidationTask};
 use crate::sequencer::ValidationResult;
-use crate::tree::TreeState;
+use falconer_tree::TreeState;
 use falconer_wire::batch::Batch;
 use std::sync::Arc;
 

@@ -19,8 +19,8 @@ use crate::handoff::committed::BatchTimes;
 use crate::pipeline::effects::{PipelineEffect, ShardMessage};
 use crate::pipeline::work::BackgroundTask;
 use crate::pipeline::work::stage::{Outcome, StageResult, StageTask, Step};
-use crate::zab::RoleStatus;
 use falconer_wire::batch::Batch;
+use falconer_zab::RoleStatus;
 use std::collections::VecDeque;
 use std::sync::Arc;
 

@@ -125,7 +125,7 @@ impl CommitWindow {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::random::SimRng;
+    use falconer_wire::random::SimRng;
 
     const ADAPTIVE: u64 = COMMIT_WINDOW_US_DEFAULT as u64;
     const STEP_US: u64 = 10;

@@ -3,7 +3,7 @@
 //! Each attempt costs the leader's disk and the network up to a whole snapshot. So the pause after
 //! a failed one doubles, and an attempt ends at its first chunk if the file cannot fit.
 
-use crate::log::snapshot::SnapshotPointer;
+use falconer_log::snapshot::SnapshotPointer;
 
 /// The pause grows from one election timeout to 2 to the power of this.
 const DOUBLINGS_MAX: u32 = 5;

@@ -9,12 +9,12 @@
 //! memory allows, verification has loaded it already.
 
 use super::iteration::Pipeline;
-use crate::log::snapshot::SnapshotPointer;
 use crate::pipeline::effects::{CoreControl, PipelineEffect, ShardMessage};
 use crate::pipeline::inputs::ClockReading;
 use crate::pipeline::tree::AppliedTree;
 use crate::pipeline::work::BackgroundTask;
-use crate::tree::TreeState;
+use falconer_log::snapshot::SnapshotPointer;
+use falconer_tree::TreeState;
 
 /// Progress of a snapshot installation.
 pub(super) struct SnapshotInstall {

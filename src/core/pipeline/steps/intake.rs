@@ -8,7 +8,7 @@ use super::iteration::Pipeline;
 use crate::handoff::message::{SubmitRequest, ToSequencer};
 use crate::pipeline::inputs::{ClockReading, PipelineInputs};
 use crate::prepare::lookups::ShardLookups;
-use crate::zab::message::PeerMessage;
+use falconer_zab::message::PeerMessage;
 
 /// Maximum requests in one shard's turn. Preparing one takes about a microsecond.
 const REQUESTS_PER_TURN: usize = 256;

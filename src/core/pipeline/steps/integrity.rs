@@ -19,7 +19,7 @@ use crate::integrity::{
 use crate::pipeline::effects::{CoreControl, PipelineEffect, ShardMessage};
 use crate::pipeline::inputs::ClockReading;
 use crate::sequencer::PinPressure;
-use crate::tree::{BitFlip, TreeDamage, TreeView};
+use falconer_tree::{BitFlip, TreeDamage, TreeView};
 use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
 use falconer_wire::{mark, mutant};
@@ -211,7 +211,7 @@ impl Pipeline {
     }
 
     /// Corrupts a node and publishes the result, or returns false if another thread has the tree.
-    /// See [`crate::tree::TreeState::flip_bit`].
+    /// See [`falconer_tree::TreeState::flip_bit`].
     pub fn flip_bit(&mut self, path: &str, flip: BitFlip, pick: u32) -> bool {
         if self.tree.is_lent() || self.installing.is_some() {
             return false;

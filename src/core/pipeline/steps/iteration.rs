@@ -16,11 +16,6 @@ use super::stopping::ShutdownStage;
 use crate::feed::FeedHub;
 use crate::handoff::lease::ServerLease;
 use crate::integrity::IntegrityConfig;
-use crate::log::LogConfig;
-use crate::log::disk::Errno;
-use crate::log::recovery::RecoveredLog;
-use crate::log::snapshot::SnapshotPointer;
-use crate::log::{self, DiskRoom, Journal, LogWriteId};
 use crate::pipeline::backup::BackupSource;
 use crate::pipeline::effects::{PipelineEffect, ShardMessage};
 use crate::pipeline::inputs::{ClockReading, PeerEvent, PipelineInputs};
@@ -29,11 +24,16 @@ use crate::pipeline::tree::AppliedTree;
 use crate::pipeline::work::{BackgroundTask, LoadPermit, SnapshotSource, TaskResult};
 use crate::sequencer::SequencerConfig;
 use crate::sequencer::{LinkFrame, PinPressure, Sequencer, SequencerEffect};
-use crate::timing::earliest;
-use crate::zab::ZabStartState;
-use crate::zab::{self, RoleStatus};
+use falconer_log::LogConfig;
+use falconer_log::disk::Errno;
+use falconer_log::recovery::RecoveredLog;
+use falconer_log::snapshot::SnapshotPointer;
+use falconer_log::{self as log, DiskRoom, Journal, LogWriteId};
 use falconer_wire::batch::Batch;
+use falconer_wire::deadline::earliest;
 use falconer_wire::zxid::Zxid;
+use falconer_zab::ZabStartState;
+use falconer_zab::{self as zab, RoleStatus};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -53,7 +53,7 @@ pub struct PipelineConfig {
     pub alone: bool,
     /// Interval between session expiry checks.
     pub tick_ms: u64,
-    /// A secret for [`crate::tree::TreeState::with_seed`].
+    /// A secret for [`falconer_tree::TreeState::with_seed`].
     pub hash_seed: u64,
     /// Number of changed nodes from which a batch is applied on a background thread, which then
     /// also validates large requests. `None` if this core has no clients to delay.
@@ -215,7 +215,7 @@ impl Pipeline {
     /// Starts a leadership transfer on an operator's command, and returns whether it has begun.
     pub fn move_leadership(
         &mut self,
-        to: crate::zab::priority::LeadershipMove,
+        to: falconer_zab::priority::LeadershipMove,
         now: ClockReading,
     ) -> bool {
         let has_begun = self.sequencer.move_leadership(to, now.ms);

@@ -1,4 +1,4 @@
-//! Applies a committed transaction that replaces the whole tree ([`crate::tree::replacement`]).
+//! Applies a committed transaction that replaces the whole tree ([`falconer_tree::replacement`]).
 //!
 //! A background thread builds the new `TreeState`. Meanwhile clients read the old tree and later
 //! batches wait. One batch both closes the old tree's clients and switches the view, so none of
@@ -8,8 +8,8 @@ use super::iteration::Pipeline;
 use crate::pipeline::effects::PipelineEffect;
 use crate::pipeline::work::BackgroundTask;
 use crate::pipeline::work::tree_tasks::TreeReplacement;
-use crate::tree::TreeState;
-use crate::tree::snapshot::SnapshotLoadError;
+use falconer_tree::TreeState;
+use falconer_tree::snapshot::SnapshotLoadError;
 use falconer_wire::batch::Batch;
 use std::sync::Arc;
 

@@ -13,7 +13,7 @@
 use super::iteration::Pipeline;
 use crate::pipeline::effects::{CoreControl, PipelineEffect};
 use crate::pipeline::inputs::ClockReading;
-use crate::zab::RoleStatus;
+use falconer_zab::RoleStatus;
 
 /// Maximum time after the stop for completing client requests. Long enough for an election and the
 /// requests queued behind it.

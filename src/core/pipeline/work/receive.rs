@@ -2,13 +2,13 @@
 //! loaded as their chunks arrive.
 
 use super::task::{FatalDiskError, TaskResult};
-use crate::log::DiskFailure;
-use crate::log::disk::{Disk, Errno};
-use crate::log::incoming::IncomingSnapshot;
-use crate::log::snapshot::{SnapshotFileError, SnapshotPointer};
 use crate::pipeline::load::{LoadError, read_snapshot};
-use crate::tree::TreeState;
-use crate::tree::snapshot::{JobRunner, SnapshotLoader, run_in_order};
+use falconer_log::DiskFailure;
+use falconer_log::disk::{Disk, Errno};
+use falconer_log::incoming::IncomingSnapshot;
+use falconer_log::snapshot::{SnapshotFileError, SnapshotPointer};
+use falconer_tree::TreeState;
+use falconer_tree::snapshot::{JobRunner, SnapshotLoader, run_in_order};
 use std::sync::{Arc, Mutex};
 
 /// Connects a pipeline to the worker of its snapshot lane. It names the snapshot whose tree fits

@@ -3,7 +3,7 @@
 use crate::feed::FeedHub;
 use crate::handoff::committed::{BatchTimes, CommittedBatch};
 use crate::pipeline::tree::apply_batch;
-use crate::tree::TreeState;
+use falconer_tree::TreeState;
 use falconer_wire::batch::Batch;
 use std::sync::Arc;
 

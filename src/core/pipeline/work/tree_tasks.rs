@@ -2,8 +2,8 @@
 
 use crate::feed::FeedHub;
 use crate::handoff::committed::{BatchTimes, CommittedBatch};
-use crate::tree::snapshot::SnapshotLoadError;
-use crate::tree::{TreeState, TreeView};
+use falconer_tree::snapshot::SnapshotLoadError;
+use falconer_tree::{TreeState, TreeView};
 use falconer_wire::batch::Batch;
 use falconer_wire::zxid::Zxid;
 use std::sync::Arc;

@@ -2,13 +2,13 @@
 
 use super::receive::{LoadPermit, SnapshotReceiver, report_leftover};
 use super::task::{BackgroundTask, FatalDiskError, SnapshotSource, TaskResult};
-use crate::log::disk::Disk;
-use crate::log::feed::{self, LogReadError, LogReaderMap};
-use crate::log::outgoing::OutgoingSnapshots;
-use crate::log::repair;
-use crate::log::snapshot::{SnapshotFile, SnapshotFileError, SnapshotPointer};
-use crate::tree::snapshot::{JobRunner, SnapshotEncoder};
-use crate::tree::{TreeScrub, TreeState};
+use falconer_log::disk::Disk;
+use falconer_log::feed::{self, LogReadError, LogReaderMap};
+use falconer_log::outgoing::OutgoingSnapshots;
+use falconer_log::repair;
+use falconer_log::snapshot::{SnapshotFile, SnapshotFileError, SnapshotPointer};
+use falconer_tree::snapshot::{JobRunner, SnapshotEncoder};
+use falconer_tree::{TreeScrub, TreeState};
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::limits::{FEED_BYTES, SNAPSHOT_CHUNK_BYTES};
 use falconer_wire::{mark, mutant};

@@ -9,11 +9,11 @@ use crate::sequencer::Sequencer;
 use crate::sequencer::context::Now;
 use crate::sequencer::routing::withdrawal::Withdrawal;
 use crate::sequencer::session::lease::LeaseRequest;
-use crate::tree::TreeView;
-use crate::zab::frame_kind::FrameKind;
-use crate::zab::message::{PeerDecodeError, PeerMessage};
-use crate::zab::priority::PriorityAnnouncement;
+use falconer_tree::TreeView;
 use falconer_wire::raw_batch::RawBatch;
+use falconer_zab::frame_kind::FrameKind;
+use falconer_zab::message::{PeerDecodeError, PeerMessage};
+use falconer_zab::priority::PriorityAnnouncement;
 
 /// One decoded frame.
 #[derive(PartialEq, Debug)]

@@ -8,17 +8,12 @@
 use super::server_lists::PendingListChange;
 use crate::acl::perm;
 use crate::handoff::message::{SequencerResponse, SubmitRequest, op};
-use crate::peer::ReplicationView;
 use crate::prepare::RequestContext;
 use crate::sequencer::context::SequencerContext;
 use crate::sequencer::leader::leadership::Leader;
 use crate::sequencer::{Sequencer, SequencerEffect};
-use crate::tree::TreeView;
-use crate::tree::path::CONFIG;
-use crate::zab::priority::LeadershipMove;
-use crate::zab::quorum::Ensemble;
-use crate::zab::voters::VersionedMembership;
-use crate::zab::{RoleStatus, TransferOutcome};
+use falconer_tree::TreeView;
+use falconer_tree::path::CONFIG;
 use falconer_wire::code::Code;
 use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::extension::opcode::LEAD;
@@ -27,6 +22,11 @@ use falconer_wire::mutant;
 use falconer_wire::request::{ReconfigRequest, Request};
 use falconer_wire::txn::{Op, Origin};
 use falconer_wire::zxid::Zxid;
+use falconer_zab::peer::ReplicationView;
+use falconer_zab::priority::LeadershipMove;
+use falconer_zab::quorum::Ensemble;
+use falconer_zab::voters::VersionedMembership;
+use falconer_zab::{RoleStatus, TransferOutcome};
 
 /// A proposed membership change. Nothing else is proposed until it commits.
 pub(crate) struct PendingReconfig {
@@ -85,7 +85,7 @@ impl Sequencer {
     }
 
     /// Returns the replication layer, for its status.
-    pub fn zab(&self) -> &crate::zab::Zab {
+    pub fn zab(&self) -> &falconer_zab::Zab {
         &self.cx.zab
     }
 

@@ -4,11 +4,11 @@
 //! members. A member that is down must apply the same writes later, so its last announcement stays
 //! in force.
 
-use crate::tree::TreeView;
-use crate::zab::frame_kind::FrameKind;
-use crate::zab::message::{EncodedPeerMessage, PeerDecodeError};
+use falconer_tree::TreeView;
 use falconer_wire::members::Members;
 use falconer_wire::mutant;
+use falconer_zab::frame_kind::FrameKind;
+use falconer_zab::message::{EncodedPeerMessage, PeerDecodeError};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A loaded tree takes at most about this many times the size of its snapshot.

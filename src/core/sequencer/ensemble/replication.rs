@@ -8,18 +8,18 @@ use crate::sequencer::session::deadlines::SessionHolder;
 use crate::sequencer::outbox::ShardResponse;
 
 use crate::handoff::message::{SequencerResponse, SubmitRequest};
-use crate::log::repair::MissingBatch;
-use crate::log::snapshot::SnapshotPointer;
 use crate::sequencer::routing::waiting::ParkedRequest;
 use crate::sequencer::{Sequencer, SequencerEffect};
-use crate::tree::TreeState;
-use crate::zab::message::{ForwardResponseCode, PeerMessage};
+use falconer_log::repair::MissingBatch;
+use falconer_log::snapshot::SnapshotPointer;
+use falconer_tree::TreeState;
+use falconer_zab::message::{ForwardResponseCode, PeerMessage};
 
-use crate::zab::voters::members_in;
-use crate::zab::watermarks::AckWatermark;
-use crate::zab::{RoleStatus, ZabEffect};
 use falconer_wire::batch::Batch;
 use falconer_wire::mutant;
+use falconer_zab::voters::members_in;
+use falconer_zab::watermarks::AckWatermark;
+use falconer_zab::{RoleStatus, ZabEffect};
 
 use falconer_wire::txn::{ArchivedOp, Origin};
 use std::sync::Arc;

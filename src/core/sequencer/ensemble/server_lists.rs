@@ -16,10 +16,10 @@
 //! A server's own line says where it listens, which is often `0.0.0.0`. Its address in the
 //! membership comes from the other servers' lists.
 
-use crate::zab::frame_kind::FrameKind;
-use crate::zab::message::{EncodedPeerMessage, PeerDecodeError};
 use falconer_wire::members::{Member, Members};
 use falconer_wire::mutant;
+use falconer_zab::frame_kind::FrameKind;
+use falconer_zab::message::{EncodedPeerMessage, PeerDecodeError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -505,7 +505,7 @@ impl ServerLists {
 }
 
 fn is_quorum(members: &Members, has: impl Fn(u16) -> bool) -> Option<&Members> {
-    crate::zab::quorum::Ensemble::from(members)
+    falconer_zab::quorum::Ensemble::from(members)
         .is_quorum(has)
         .then_some(members)
 }

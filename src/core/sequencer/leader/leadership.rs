@@ -5,17 +5,17 @@
 //! `members` and `replacement`.
 
 use super::responses::BarrierResponse;
-use crate::id_map::IdMap;
 use crate::sequencer::context::{Now, SequencerContext};
 use crate::sequencer::ensemble::members::PendingReconfig;
 use crate::sequencer::routing::withdrawal::Withdrawal;
 use crate::sequencer::session::deadlines::SessionDeadlines;
 use crate::sequencer::session::lease::PendingGrants;
-use crate::zab::RoleStatus;
+use falconer_tree::id_map::IdMap;
 use falconer_wire::members::Members;
 use falconer_wire::mutant;
 use falconer_wire::txn::{Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
+use falconer_zab::RoleStatus;
 use std::collections::{BTreeMap, VecDeque};
 
 /// How far a leader has started its epoch.

@@ -11,7 +11,7 @@ use crate::prepare::RequestContext;
 use crate::prepare::lookups::ShardLookups;
 use crate::sequencer::config::ReapConfig;
 use crate::sequencer::context::{Now, SequencerContext};
-use crate::tree::{TreeState, TreeView, path};
+use falconer_tree::{TreeState, TreeView, path};
 use falconer_wire::code::Code;
 use falconer_wire::data_format;
 use falconer_wire::extension::opcode::{LEAD, REMOVE_RECURSIVE, REPLACE, TRY_REMOVE};

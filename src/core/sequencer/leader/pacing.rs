@@ -11,7 +11,7 @@ use crate::sequencer::Sequencer;
 use crate::sequencer::config::SequencerQueueLimits;
 use crate::sequencer::context::SequencerContext;
 use crate::sequencer::routing::waiting::ParkedRequest;
-use crate::tree::TreeView;
+use falconer_tree::TreeView;
 use falconer_wire::mutant;
 use falconer_wire::request::Request;
 use falconer_wire::zxid::Zxid;

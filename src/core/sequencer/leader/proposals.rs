@@ -5,11 +5,11 @@
 //! size of the batches in `unpublished`.
 
 use super::spares::Spares;
-use crate::zab::Zab;
 use falconer_wire::batch::{Batch, BatchBuilder, BatchFull, LogPosition};
 use falconer_wire::limits::{BATCH_BYTES_POOLED, SMALL_BATCH_BYTES_MAX};
 use falconer_wire::txn::Txn;
 use falconer_wire::zxid::Zxid;
+use falconer_zab::Zab;
 use std::collections::VecDeque;
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Proposes the replacement of the whole tree on all servers ([`crate::tree::replacement`]).
+//! Proposes the replacement of the whole tree on all servers ([`falconer_tree::replacement`]).
 //!
 //! Later requests must be validated against the new tree, so nothing more is proposed until it is
 //! applied. The ACL of `/` must grant the caller all permissions by name.
@@ -7,7 +7,7 @@ use super::leadership::Leader;
 use crate::prepare::RequestContext;
 use crate::sequencer::Sequencer;
 use crate::sequencer::context::SequencerContext;
-use crate::tree::TreeView;
+use falconer_tree::TreeView;
 use falconer_wire::code::Code;
 use falconer_wire::data_format;
 use falconer_wire::txn::{Op, Origin};

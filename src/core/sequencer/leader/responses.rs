@@ -5,10 +5,10 @@ use super::leadership::Leader;
 use crate::handoff::message::SequencerResponse;
 use crate::sequencer::context::SequencerContext;
 use crate::sequencer::outbox::ShardResponse;
-use crate::zab::message::ForwardResponseCode;
 use falconer_wire::mutant;
 use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
+use falconer_zab::message::ForwardResponseCode;
 
 /// A response that is held until a quorum has confirmed heartbeat `round`.
 pub(crate) struct BarrierResponse {

@@ -8,7 +8,7 @@
 use crate::acl::identities::Identities;
 use crate::prepare::{Preparer, RequestContext};
 use crate::sequencer::Sequencer;
-use crate::tree::TreeView;
+use falconer_tree::TreeView;
 use falconer_wire::batch::BatchBuilder;
 use falconer_wire::request::Request;
 use falconer_wire::txn::{Origin, Txn};

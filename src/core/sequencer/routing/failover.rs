@@ -5,8 +5,8 @@ use crate::handoff::message::FromSequencer;
 use crate::sequencer::Sequencer;
 use crate::sequencer::context::SequencerContext;
 use crate::sequencer::leader::leadership::Leader;
-use crate::zab::RoleChange;
 use falconer_wire::{link_version, mutant};
+use falconer_zab::RoleChange;
 
 impl Sequencer {
     pub(crate) fn on_role_change(&mut self, change: RoleChange, now_ms: u64) {

@@ -9,9 +9,9 @@ use crate::sequencer::leader::leadership::Leader;
 use crate::sequencer::leader::ordering::Lookups;
 use crate::sequencer::leader::pacing::LargeTxnPacing;
 use crate::sequencer::session::local::{LocalSessions, claims_local_session};
-use crate::tree::TreeView;
-use crate::zab::RoleStatus;
+use falconer_tree::TreeView;
 use falconer_wire::txn::Origin;
+use falconer_zab::RoleStatus;
 
 impl Sequencer {
     /// Handles a request from a local shard. A leader orders it, and a follower forwards it.

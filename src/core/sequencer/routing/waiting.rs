@@ -5,7 +5,7 @@
 
 use crate::acl::identities::Identities;
 use crate::handoff::message::{SubmitRequest, ToSequencer, op};
-use crate::id_map::IdMap;
+use falconer_tree::id_map::IdMap;
 use falconer_wire::data_format::RELAYS;
 use falconer_wire::extension::opcode::LEAD;
 use falconer_wire::txn::Origin;

@@ -11,10 +11,10 @@
 
 use crate::sequencer::Sequencer;
 use crate::sequencer::context::SequencerContext;
-use crate::zab::frame_kind::FrameKind;
-use crate::zab::message::{EncodedPeerMessage, PeerDecodeError};
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
+use falconer_zab::frame_kind::FrameKind;
+use falconer_zab::message::{EncodedPeerMessage, PeerDecodeError};
 
 /// A follower's request to drop all that it has forwarded, or the leader's confirmation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

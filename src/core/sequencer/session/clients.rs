@@ -7,7 +7,7 @@
 //! client's next connection sends them again.
 
 use crate::acl::identities::Identities;
-use crate::id_map::IdMap;
+use falconer_tree::id_map::IdMap;
 use falconer_wire::limits::IDENTITIES_ALL_BYTES_MAX;
 use falconer_wire::txn::Origin;
 use std::collections::BTreeSet;

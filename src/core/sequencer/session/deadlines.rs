@@ -8,7 +8,7 @@
 //! session is then due one timeout after the server's lease (`handoff::lease`) has ended.
 
 use crate::handoff::lease::{LeaseStart, lease_ms};
-use crate::id_map::IdMap;
+use falconer_tree::id_map::IdMap;
 use falconer_wire::mutant;
 use falconer_wire::txn::Origin;
 use std::collections::{BTreeMap, BTreeSet};

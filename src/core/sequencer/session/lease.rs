@@ -8,10 +8,10 @@
 use super::deadlines::SessionHolder;
 use crate::handoff::lease::{ELECTION_STEP_MS, LeaseStart, ServerLease};
 use crate::sequencer::Sequencer;
-use crate::zab::RoleStatus;
-use crate::zab::frame_kind::FrameKind;
-use crate::zab::message::{EncodedPeerMessage, PeerDecodeError};
 use falconer_wire::mutant;
+use falconer_zab::RoleStatus;
+use falconer_zab::frame_kind::FrameKind;
+use falconer_zab::message::{EncodedPeerMessage, PeerDecodeError};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -288,10 +288,10 @@ mod tests {
     use crate::conn_id::ConnId;
     use crate::handoff::message::{SessionParams, SubmitRequest, ToSequencer, op};
     use crate::sequencer::SequencerConfig;
-    use crate::tree::TreeState;
-    use crate::zab::quorum::Ensemble;
-    use crate::zab::{ZabConfig, ZabStartState};
+    use falconer_tree::TreeState;
     use falconer_wire::members::Members;
+    use falconer_zab::quorum::Ensemble;
+    use falconer_zab::{ZabConfig, ZabStartState};
 
     /// Returns a server that is open to clients, and has no link to the other voters.
     fn cut_off_server(server: u16) -> Sequencer {

@@ -11,21 +11,21 @@ use crate::conn_id::ConnId;
 use crate::handoff::message::{
     FromSequencer, LocalSessionInfo, SequencerResponse, SessionParams, SubmitRequest, op,
 };
-use crate::id_map::IdMap;
 use crate::sequencer::SequencerConfig;
 use crate::sequencer::context::SequencerContext;
 use crate::sequencer::outbox::ShardResponse;
-use crate::tree::TreeView;
-use crate::tree::owner::is_session;
-use crate::zab::RoleStatus;
 use crate::zk_password;
 use falconer_auth::digest::same_secret;
+use falconer_tree::TreeView;
+use falconer_tree::id_map::IdMap;
+use falconer_tree::owner::is_session;
 use falconer_wire::batch::Batch;
 use falconer_wire::code::Code;
 use falconer_wire::mutant;
 use falconer_wire::request::{Request, opcode};
 use falconer_wire::txn::{ArchivedOp, Origin};
 use falconer_wire::zxid::Zxid;
+use falconer_zab::RoleStatus;
 
 /// Settings for local sessions, which are disabled by default.
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,8 +1,8 @@
 //! Tracks which connection owns each global session, including the changes that are proposed but
 //! not yet applied to the `TreeState`.
 
-use crate::id_map::IdMap;
-use crate::tree::TreeView;
+use falconer_tree::TreeView;
+use falconer_tree::id_map::IdMap;
 use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
 use std::cell::Cell;

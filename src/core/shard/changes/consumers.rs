@@ -7,7 +7,7 @@
 use super::readers::{Reader, ReaderQueue};
 use crate::conn_id::ConnId;
 use crate::feed::{AgeLimit, ChangeBatch, ChangeCursor, LookAhead, SubtreeWalk};
-use crate::tree::path;
+use falconer_tree::path;
 use falconer_wire::feed::{FeedFilter, FeedPosition};
 use falconer_wire::limits::BATCH_TXNS_MAX;
 use falconer_wire::prefetch;

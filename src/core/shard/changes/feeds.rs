@@ -17,8 +17,8 @@ use crate::shard::connection::conn::{ClientConn, ConnPhase, split_header};
 use crate::shard::context::ShardContext;
 use crate::shard::limits::client_limit::ClientLimit;
 use crate::shard::read::reads::WatchLimit;
-use crate::tree::{TreeView, path};
 use crate::watch::Watches;
+use falconer_tree::{TreeView, path};
 use falconer_wire::code::Code;
 use falconer_wire::feed::{
     ChangesEncoder, FeedChange, FeedChangeKind, FeedError, FeedMessage, FeedPosition, FeedRequest,

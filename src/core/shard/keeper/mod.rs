@@ -86,7 +86,7 @@ mod tests {
     use crate::conn_id::ConnId;
     use crate::shard::limits::bounds::ShardLimits;
     use crate::shard::{ConnectionCounts, Shard, ShardConfig};
-    use crate::tree::TreeState;
+    use falconer_tree::TreeState;
     use falconer_wire::keeper_framing::compress;
     use falconer_wire::record::ConnectRequest;
 

@@ -6,8 +6,8 @@ use crate::shard::monitoring::audit::DeniedReads;
 use crate::shard::read::reads::{
     AfterRead, ReadContext, ReadResult, TOO_LONG, WatchLimit, watches_requested,
 };
-use crate::tree::NodeRef;
 use crate::watch::WatchKind;
+use falconer_tree::NodeRef;
 use falconer_wire::code::Code;
 use falconer_wire::jute;
 use falconer_wire::limits::MULTI_READ_WATCHES_MAX;

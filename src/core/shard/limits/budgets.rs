@@ -11,7 +11,7 @@ use super::memory_levels::HostReserves;
 use super::memory_meter::MemoryMeter;
 use super::memory_pool::{Grant, MemoryPool, MemoryReading, ShardMemory};
 use super::memory_waiters::MemoryWaiters;
-use crate::id_map::IdMap;
+use falconer_tree::id_map::IdMap;
 use falconer_wire::limits::SMALL_SHARE;
 use std::collections::BTreeMap;
 use std::net::IpAddr;

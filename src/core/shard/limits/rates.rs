@@ -7,7 +7,7 @@
 use crate::acl;
 use crate::acl::identities::Identities;
 use crate::handoff::message::is_sequenced;
-use crate::tree::path::is_within;
+use falconer_tree::path::is_within;
 use falconer_wire::jute::JuteReader;
 use falconer_wire::request::keeper::decode_reads;
 use falconer_wire::request::{Request, opcode};

@@ -5,9 +5,9 @@
 use super::reads::{ReadContext, ReadResult};
 use crate::cost;
 use crate::keeper::stat_matches;
-use crate::tree::NodeRef;
-use crate::tree::owner::is_session;
 use crate::watch::WatchKind;
+use falconer_tree::NodeRef;
+use falconer_tree::owner::is_session;
 use falconer_wire::code::Code;
 use falconer_wire::extension::{ChildFilter, ChildrenPageRequest, ExtensionRequest};
 use falconer_wire::jute;

@@ -13,8 +13,8 @@ use crate::shard::ShardConfig;
 use crate::shard::connection::conn::SPARE_BYTES_MAX;
 use crate::shard::limits::bounds::ShardLimits;
 use crate::shard::monitoring::audit::DeniedReads;
-use crate::tree::{AclId, NodeHints, NodeRef, TreeView, path};
 use crate::watch::{WatchKind, WatcherType, Watches, watch_bytes};
+use falconer_tree::{AclId, NodeHints, NodeRef, TreeView, path};
 use falconer_wire::code::Code;
 use falconer_wire::jute;
 use falconer_wire::limits::SMALL_SHARE;
@@ -727,7 +727,7 @@ pub(crate) fn watches_requested(request: &Request<'_>) -> (usize, usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::TreeState;
+    use falconer_tree::TreeState;
     use falconer_wire::jute::JuteReader;
     use falconer_wire::response::ReplyHeader;
 

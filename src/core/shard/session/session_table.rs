@@ -3,10 +3,10 @@
 
 use crate::conn_id::ConnId;
 use crate::expiry_log::ExpiryLog;
-use crate::id_map::IdMap;
 use crate::shard::connection::conn::{ClientConn, ConnPhase};
 use crate::shard::connection::connection_table::ConnectionTable;
 use crate::shard::limits::budgets::SharedBudgets;
+use falconer_tree::id_map::IdMap;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use crate::handoff::message::{SequencerResponse, SessionParams};
 use crate::shard::connection::conn::{ClientConn, ConnPhase, QueuedRequest, SubmittedRequest};
 use crate::shard::context::ShardContext;
 use crate::shard::session::handshakes::Handshakes;
-use crate::tree::{OpResult, SessionRecord, path};
+use falconer_tree::{OpResult, SessionRecord, path};
 use falconer_wire::code::Code;
 use falconer_wire::jute;
 use falconer_wire::request::opcode;

@@ -6,7 +6,7 @@ use crate::handoff::message::{SequencerResponse, SubmitRequest, ToSequencer};
 use crate::prepare::lookups::ShardLookups;
 use crate::shard::connection::conn::{ClientConn, ConnPhase};
 use crate::shard::limits::large_requests::LARGE_BYTES;
-use crate::tree::TreeView;
+use falconer_tree::TreeView;
 use falconer_wire::limits::{SUBMIT_COPIED_BYTES_MAX, SUBMITS_BYTES_MAX};
 use falconer_wire::request::{Request, opcode};
 use falconer_wire::response;

@@ -8,7 +8,7 @@ use super::{Outcome, unblock};
 use falconer_admin::changes::TreeWrite;
 use falconer_admin::web::HttpResponse;
 use falconer_client::SessionTicket;
-use falconer_core::tree::path;
+use falconer_tree::path;
 use falconer_wire::request::Request;
 use std::time::Duration;
 use tokio::time::timeout;

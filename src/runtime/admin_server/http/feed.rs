@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use falconer_admin::feed_events::{self, FeedEvents};
 use falconer_admin::web::{self, HttpResponse};
 use falconer_client::{Incoming, SessionError, SessionMachine, parse_feed_start};
-use falconer_core::tree::path;
+use falconer_tree::path;
 use falconer_wire::code::Code;
 use falconer_wire::feed::{FeedFilter, FeedParams, FeedRequest, FeedSelection, FeedStart};
 use hyper::body::{Body, Bytes, Frame};

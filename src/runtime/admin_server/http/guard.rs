@@ -16,7 +16,7 @@ use falconer_config::rights::Right;
 use falconer_core::acl::identities::Identities;
 use falconer_core::acl::schemes::OPERATOR;
 use falconer_core::acl::{perm, permits};
-use falconer_core::tree::path;
+use falconer_tree::path;
 use falconer_wire::record::{Acl, AuthId};
 use http_body_util::{BodyExt, Limited};
 use std::net::{IpAddr, SocketAddr};

@@ -32,7 +32,7 @@ use downloads::Downloads;
 use falconer_admin::ServerStats;
 use falconer_admin::web::HttpResponse;
 use falconer_config::{AdminSection, Settings};
-use falconer_core::tree::TreeView;
+use falconer_tree::TreeView;
 use listener::HttpListener;
 use rights::OperatorAuth;
 use std::net::SocketAddr;

@@ -1,7 +1,7 @@
 //! Restores a running ensemble from an uploaded snapshot, in ZooKeeper's format or as Falconer's
 //! snapshot records.
 //!
-//! The upload is staged in the tree as it arrives ([`falconer_core::tree::replacement`]), so it
+//! The upload is staged in the tree as it arrives ([`falconer_tree::replacement`]), so it
 //! needs its own size in memory there. A ZooKeeper snapshot is parsed completely first. Only after
 //! the whole upload has arrived does one request replace the tree.
 
@@ -12,8 +12,8 @@ use axum::body::{Body, Bytes};
 use falconer_admin::commands;
 use falconer_admin::web::HttpResponse;
 use falconer_client::SessionTicket;
-use falconer_core::tree::PERMS_ALL;
-use falconer_core::tree::replacement::PARTS;
+use falconer_tree::PERMS_ALL;
+use falconer_tree::replacement::PARTS;
 use falconer_wire::acl_text::EncodedAcl;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
@@ -293,7 +293,7 @@ fn read(
     // If the receiver is gone, it has already reported the error.
     let give = |piece: &[u8]| to.blocking_send(piece.to_vec()).map_err(|_| ());
     if start == *b"FSNP" {
-        return falconer_core::log::snapshot::stream::read(source, |chunk| {
+        return falconer_log::snapshot::stream::read(source, |chunk| {
             give(chunk).unwrap_or_default()
         })
         .map_err(|error| error.to_string());

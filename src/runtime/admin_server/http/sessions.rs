@@ -9,7 +9,7 @@ use falconer_admin::fourletter::SESSIONS;
 use falconer_admin::sessions::{EnsembleSessions, MemberSessions};
 use falconer_admin::web::HttpResponse;
 use falconer_client::SessionTicket;
-use falconer_core::tree::path;
+use falconer_tree::path;
 use falconer_wire::request::Request;
 use serde_json::json;
 use std::time::Duration;

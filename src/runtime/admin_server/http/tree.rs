@@ -11,7 +11,7 @@ use falconer_admin::fourletter::{WATCHERS, path_argument};
 use falconer_admin::web::{self, HttpResponse};
 use falconer_core::acl::identities::Identities;
 use falconer_core::acl::{perm, permits};
-use falconer_core::tree::{NodeRef, TreeView, path};
+use falconer_tree::{NodeRef, TreeView, path};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio::sync::oneshot;

@@ -5,10 +5,10 @@
 
 use crate::os::files::{FileDisk, OpenSegment, lock_for_ring, unlock_after_ring};
 use crate::ring::{IoRing, WriteTarget};
-use falconer_core::log::disk::Errno;
-use falconer_core::log::segment::{FIRST_FRAME, SegmentHeader};
-use falconer_core::log::superblock::Superblock;
-use falconer_core::log::{LogWriteBuffer, LogWriteId, newest};
+use falconer_log::disk::Errno;
+use falconer_log::segment::{FIRST_FRAME, SegmentHeader};
+use falconer_log::superblock::Superblock;
+use falconer_log::{LogWriteBuffer, LogWriteId, newest};
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use falconer_admin::{Learner, ReplicationStats, ServerMode};
 use falconer_core::pipeline::ClockReading;
 use falconer_core::sequencer::{PendingListChange, SequencerStats};
 use falconer_core::timing::LatencyHistogram;
-use falconer_core::zab::{LearnerStats, RoleStatus};
+use falconer_zab::{LearnerStats, RoleStatus};
 use falconer_zookeeper::election::ReportedLeader;
 use std::sync::atomic::Ordering;
 

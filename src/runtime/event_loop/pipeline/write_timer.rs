@@ -1,6 +1,6 @@
 //! Times the log writes in flight, so that a disk that stalls shows in the status and in the log.
 
-use falconer_core::log::LogWriteId;
+use falconer_log::LogWriteId;
 
 /// ZooKeeper's default for the same warning. It also bounds the rate of lines, because few writes
 /// are in flight at a time.

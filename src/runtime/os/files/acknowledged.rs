@@ -14,8 +14,8 @@
 use super::FileDisk;
 use super::displacement::holds_only_own_data;
 use crate::records;
-use falconer_core::log::superblock::Superblock;
-use falconer_core::log::verdict::AcknowledgedRecord;
+use falconer_log::superblock::Superblock;
+use falconer_log::verdict::AcknowledgedRecord;
 use falconer_wire::zxid::Zxid;
 use std::fs::{File, OpenOptions};
 use std::io;

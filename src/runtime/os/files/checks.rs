@@ -2,8 +2,8 @@
 
 use super::directory::Directory;
 use super::error::{FilesError, io_error_at};
-use falconer_core::log::disk::Errno;
-use falconer_core::log::{segment, superblock};
+use falconer_log::disk::Errno;
+use falconer_log::{segment, superblock};
 use falconer_wire::aligned::AlignedBuf;
 use rustix::fs::OFlags;
 use std::fs::{File, TryLockError};

@@ -5,11 +5,11 @@
 use super::directory::is_absent;
 use super::error::{FilesError, io_error_at};
 use super::{FileDisk, ReadOnlyDisk};
-use falconer_core::log::disk::Disk;
-use falconer_core::log::missing::MissingFiles;
-use falconer_core::log::recovery::RecoveredLog;
-use falconer_core::log::superblock::{self, Superblock};
-use falconer_core::log::{newest, segment};
+use falconer_log::disk::Disk;
+use falconer_log::missing::MissingFiles;
+use falconer_log::recovery::RecoveredLog;
+use falconer_log::superblock::{self, Superblock};
+use falconer_log::{newest, segment};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;

@@ -6,10 +6,10 @@
 use super::directory::{Directory, is_absent};
 use super::locked::LockedDirectory;
 use super::{FileDisk, ReadOnlyDisk};
-use falconer_core::log::disk::Disk;
-use falconer_core::log::is_data_file;
-use falconer_core::log::segment::{self, SegmentHeader};
-use falconer_core::log::superblock::Superblock;
+use falconer_log::disk::Disk;
+use falconer_log::is_data_file;
+use falconer_log::segment::{self, SegmentHeader};
+use falconer_log::superblock::Superblock;
 use falconer_wire::limits::BLOCK_BYTES;
 use std::fs::File;
 use std::io;

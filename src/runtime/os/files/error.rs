@@ -1,6 +1,6 @@
 //! Why a data directory cannot be used, and what an operator can do about it.
 
-use falconer_core::log::disk::{Errno, ErrorClass};
+use falconer_log::disk::{Errno, ErrorClass};
 use std::io;
 use std::path::{Path, PathBuf};
 

@@ -2,10 +2,10 @@
 //! stopped server's files.
 
 use super::FileDisk;
-use falconer_core::log::disk::Disk;
-use falconer_core::log::recovery::RecoveredLog;
-use falconer_core::log::superblock;
-use falconer_core::log::verdict::{Evidence, Flaw, Peers, Verdict};
+use falconer_log::disk::Disk;
+use falconer_log::recovery::RecoveredLog;
+use falconer_log::superblock;
+use falconer_log::verdict::{Evidence, Flaw, Peers, Verdict};
 
 impl FileDisk {
     /// Returns why a server without peers would refuse these readable files.

@@ -6,7 +6,7 @@
 
 use super::shortage::FileRole;
 use super::{DataFile, FileDisk};
-use falconer_core::log::DeferrableWrites;
+use falconer_log::DeferrableWrites;
 use rustix::fs::Advice;
 use std::fs::File;
 use std::os::unix::fs::FileExt;

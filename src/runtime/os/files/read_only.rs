@@ -3,8 +3,8 @@
 //! A file may change while it is read; callers detect that through checksums.
 
 use super::{DataFile, errno, role_of};
-use falconer_core::log::disk::{Disk, Errno};
-use falconer_core::log::is_in_log_dir;
+use falconer_log::disk::{Disk, Errno};
+use falconer_log::is_in_log_dir;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;

@@ -9,7 +9,7 @@
 use super::directory::Directory;
 use super::locked::LockedDirectory;
 use crate::os::sys;
-use falconer_core::log::disk::Errno;
+use falconer_log::disk::Errno;
 use std::fs::File;
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};

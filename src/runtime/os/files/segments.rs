@@ -1,15 +1,15 @@
 //! The file of the newest segment, which the server holds open.
 //!
 //! Writes follow that file wherever an operator moves it. If the log then continues in another
-//! file, the moved one gets a [note](falconer_core::log::continuation) before any further write is
+//! file, the moved one gets a [note](falconer_log::continuation) before any further write is
 //! acknowledged.
 
 use super::FileDisk;
 use super::error::errno;
 use super::write_locks::{lock_for_ring, unlock_after_ring};
-use falconer_core::log::continuation;
-use falconer_core::log::disk::Errno;
-use falconer_core::log::segment::{self, FIRST_FRAME, LocalHeader, SegmentHeader};
+use falconer_log::continuation;
+use falconer_log::disk::Errno;
+use falconer_log::segment::{self, FIRST_FRAME, LocalHeader, SegmentHeader};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::limits::BLOCK_BYTES;
 use rustix::fs::OFlags;

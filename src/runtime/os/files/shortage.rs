@@ -5,8 +5,8 @@
 use super::FileDisk;
 use super::reserve::DiskReserve;
 use super::watcher::FileWatcher;
-use falconer_core::log::DiskRoom;
-use falconer_core::log::disk::Errno;
+use falconer_log::DiskRoom;
+use falconer_log::disk::Errno;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;

@@ -8,9 +8,9 @@
 use super::displacement::holds_only_own_data;
 use super::locked::LockedDirectory;
 use super::{FileDisk, ReadOnlyDisk};
-use falconer_core::log::disk::Disk;
-use falconer_core::log::is_data_file;
-use falconer_core::log::superblock::{self, Superblock};
+use falconer_log::disk::Disk;
+use falconer_log::is_data_file;
+use falconer_log::superblock::{self, Superblock};
 use std::sync::atomic::Ordering;
 
 impl FileDisk {

@@ -2,9 +2,9 @@
 
 use super::quarantine::{QUARANTINE_STAGING, quarantine_dir_name};
 use super::*;
-use falconer_core::log::is_data_file;
-use falconer_core::log::recovery::{self, FormatOptions};
-use falconer_core::testing::log_model::{self, LogModel, LogTestServer, start};
+use falconer_log::is_data_file;
+use falconer_log::recovery::{self, FormatOptions};
+use falconer_log::testing::log_model::{self, LogModel, LogTestServer, start};
 use std::os::unix::fs::PermissionsExt;
 
 #[test]

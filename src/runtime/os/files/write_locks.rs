@@ -11,8 +11,8 @@
 
 use super::FileDisk;
 use super::error::{FilesError, io_error_at};
-use falconer_core::log::disk::Disk;
-use falconer_core::log::{newest, segment};
+use falconer_log::disk::Disk;
+use falconer_log::{newest, segment};
 use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::time::{Duration, Instant};

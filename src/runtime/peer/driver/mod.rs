@@ -17,13 +17,13 @@ use crate::peer::sealer::SharedSealer;
 use crate::peer::send_thread::{SendJob, SendResult, SendThread};
 use crate::ring::{IoEvent, IoRing, PIECES_MAX, SocketToken};
 use falconer_auth::tls::TlsSessionError;
-use falconer_core::peer::{
+use falconer_core::pipeline::PeerEvent;
+use falconer_wire::limits::PEER_QUEUE_BYTES_MAX;
+use falconer_zab::message::EncodedPeerMessage;
+use falconer_zab::peer::{
     FrameReceiver, PeerFrame, PeerFrameError, Reassembly, ReceiveBuffers, ReplicationView,
     SendQueue,
 };
-use falconer_core::pipeline::PeerEvent;
-use falconer_core::zab::message::EncodedPeerMessage;
-use falconer_wire::limits::PEER_QUEUE_BYTES_MAX;
 use slab::Slab;
 use socket2::SockRef;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

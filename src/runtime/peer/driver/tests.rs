@@ -11,14 +11,14 @@ use crate::peer::links::{
 use crate::ring::tests::on_each_host;
 use crate::ring::{IoBackend, SendBuffer};
 use falconer_auth::tls::{PeerTlsConfig, PeerTlsSession};
-use falconer_core::peer::{
-    HandshakeOutcome, PeerFrame, PeerHandshake, PeerHello, PeerSecretKey, SessionKeys, frame_around,
-};
-use falconer_core::zab::message::PeerMessage;
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, BatchBuilder};
 use falconer_wire::txn::{Change, Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
+use falconer_zab::message::PeerMessage;
+use falconer_zab::peer::{
+    HandshakeOutcome, PeerFrame, PeerHandshake, PeerHello, PeerSecretKey, SessionKeys, frame_around,
+};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, mpsc};

@@ -9,7 +9,7 @@
 //! against, and accepts any trusted server certificate. Once it has data it closes these links,
 //! except for the one to its leader and those that its membership confirms.
 
-use falconer_core::peer::ReplicationView;
+use falconer_zab::peer::ReplicationView;
 
 /// How far the admission of an open link is established.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,8 +1,8 @@
-//! The shared state about duplicate server ids (`falconer_core::peer::IdHolders`), and how the log
+//! The shared state about duplicate server ids (`falconer_zab::peer::IdHolders`), and how the log
 //! and `status` describe a conflict.
 
 use falconer_admin::obstacles::DuplicateId;
-use falconer_core::peer::{IdHolders, IdStandby, IdVerdict};
+use falconer_zab::peer::{IdHolders, IdStandby, IdVerdict};
 use std::net::IpAddr;
 
 /// How long a peer's notice of a second process with this server's id stays valid.

@@ -5,7 +5,7 @@ use super::PeerAddress;
 use crate::peer::fingerprints::SecretFingerprints;
 use falconer_auth::tls::{PeerTlsConfig, PeerTlsSession};
 use falconer_config::{LinkFiles, Settings};
-use falconer_core::peer::{PeerSecretKey, TlsBinding};
+use falconer_zab::peer::{PeerSecretKey, TlsBinding};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::SystemTime;
 

@@ -5,7 +5,7 @@
 use super::handshake::{DeadlineSocket, LinkFailure, nonce, run_handshake};
 use super::{ConnectorState, LinkFailureKind, LinkFailureSource, PeerAddress};
 use falconer_auth::tls::{PeerTlsConfig, PeerTlsSession};
-use falconer_core::peer::{HandshakeOutcome, HandshakeRefusal, PeerHandshake, RemoteRefusal};
+use falconer_zab::peer::{HandshakeOutcome, HandshakeRefusal, PeerHandshake, RemoteRefusal};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};

@@ -5,7 +5,7 @@
 
 use super::handshake::LinkFailure;
 use falconer_auth::tls::BadCertificate;
-use falconer_core::peer::HandshakeRefusal;
+use falconer_zab::peer::HandshakeRefusal;
 use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::mem::{Discriminant, discriminant};

@@ -3,7 +3,7 @@
 
 use super::{PeerAddress, PeerCredentials};
 use falconer_auth::tls::{PeerTlsSession, is_not_tls};
-use falconer_core::peer::{HandshakeOutcome, HandshakeRefusal, IdVerdict, PeerHandshake};
+use falconer_zab::peer::{HandshakeOutcome, HandshakeRefusal, IdVerdict, PeerHandshake};
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};

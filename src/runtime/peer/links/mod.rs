@@ -30,13 +30,13 @@ use dial::DiallerEvent;
 pub use failure_log::{LinkFailureKind, LinkFailureSource, LinkFailureThrottle};
 use falconer_admin::obstacles::{DuplicateId, RefusedPeer};
 use falconer_auth::tls::{BadCertificate, PeerTlsSession};
-pub use falconer_core::peer::PeerAddress;
-use falconer_core::peer::{
-    HandshakeRefusal, PeerHandshake, PeerHello, ReplicationView, Roster, SessionKeys,
-};
 use falconer_core::pipeline::new_data_dir::EPOCH_JUMP;
 use falconer_wire::link_version;
 use falconer_wire::zxid::Zxid;
+pub use falconer_zab::peer::PeerAddress;
+use falconer_zab::peer::{
+    HandshakeRefusal, PeerHandshake, PeerHello, ReplicationView, Roster, SessionKeys,
+};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -275,7 +275,7 @@ impl ConnectorState {
     fn hand_over(
         &self,
         stream: TcpStream,
-        established: falconer_core::peer::HandshakeOutcome,
+        established: falconer_zab::peer::HandshakeOutcome,
         tls: Option<PeerTlsSession>,
     ) {
         let peer = established.peer;

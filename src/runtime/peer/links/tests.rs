@@ -3,8 +3,8 @@
 
 use super::*;
 use falconer_auth::tls::{PeerTlsConfig, TlsSessionError, read_store};
-use falconer_core::peer::PeerSecretKey;
 use falconer_wire::data_format;
+use falconer_zab::peer::PeerSecretKey;
 use socket2::{Domain, Socket, Type};
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpListener;

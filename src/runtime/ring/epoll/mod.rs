@@ -11,9 +11,9 @@ use super::{
     EVENTS_MAX, IoEvent, ReceivedBuffer, SendBuffer, SocketToken, WriteCompletion, WriteTarget,
 };
 use crate::os::sys::Waker;
-use falconer_core::log::LogWriteBuffer;
-use falconer_core::peer::ReceiveBuffers;
+use falconer_log::LogWriteBuffer;
 use falconer_wire::aligned::AlignedBuf;
+use falconer_zab::peer::ReceiveBuffers;
 use rustix::buffer::spare_capacity;
 use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
 use rustix::io::{Errno, retry_on_intr};

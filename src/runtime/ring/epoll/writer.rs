@@ -5,7 +5,7 @@
 
 use super::{WriteCompletion, WriteTarget, borrow};
 use crate::os::sys::{self, Waker};
-use falconer_core::log::LogWriteBuffer;
+use falconer_log::LogWriteBuffer;
 use rustix::io::{ReadWriteFlags, retry_on_intr};
 use std::io::{self, IoSlice};
 use std::sync::{Arc, mpsc};

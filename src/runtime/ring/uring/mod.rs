@@ -11,7 +11,7 @@ use super::{
     EVENTS_MAX, IoEvent, ReceivedBuffer, SocketToken, WRITES_MAX, WriteCompletion, WriteTarget,
 };
 use crate::os::sys::{self, Waker};
-use falconer_core::log::LogWriteBuffer;
+use falconer_log::LogWriteBuffer;
 use io_uring::types::{CancelBuilder, Fd, Fixed, Napi, SubmitArgs, Timespec};
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
 use provided::ProvidedBuffers;

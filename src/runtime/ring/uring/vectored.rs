@@ -6,7 +6,7 @@
 
 use super::{LINK_RECEIVE, LINK_SEND, Uring};
 use crate::ring::{IoEvent, SendBuffer, SocketToken};
-use falconer_core::peer::ReceiveBuffers;
+use falconer_zab::peer::ReceiveBuffers;
 use io_uring::opcode;
 use io_uring::types::Fd;
 use slab::Slab;

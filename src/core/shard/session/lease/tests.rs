@@ -6,7 +6,7 @@ use crate::handoff::message::{
     FromSequencer, SequencerResponse, SessionParams, ToSequencer, next_record,
 };
 use crate::shard::{ConnectionCounts, ShardAction, ShardConfig};
-use crate::tree::TreeState;
+use falconer_tree::TreeState;
 use falconer_wire::record::ConnectRequest;
 use falconer_wire::request::Request;
 use falconer_wire::zxid::Zxid;

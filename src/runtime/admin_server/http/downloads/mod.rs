@@ -20,11 +20,11 @@ use axum::response::Response;
 use falconer_admin::node_history::NodeHistory;
 use falconer_admin::web::{self, AdminDownload, HttpResponse};
 use falconer_client::SessionTicket;
-use falconer_core::log::disk::Disk;
-use falconer_core::log::feed::{self, LogReadError};
-use falconer_core::log::snapshot;
 use falconer_core::pipeline::BackupSource;
-use falconer_core::tree::{TreeView, path};
+use falconer_log::disk::Disk;
+use falconer_log::feed::{self, LogReadError};
+use falconer_log::snapshot;
+use falconer_tree::{TreeView, path};
 use falconer_wire::batch::LogPosition;
 use falconer_wire::limits::{FEED_BYTES, SEGMENT_BYTES};
 use falconer_wire::request::Request;
@@ -499,9 +499,7 @@ fn send_oldest_snapshot(
         .ok_or("there is no snapshot on disk")?;
     let name = snapshot::file_name(zxid);
     let read = || {
-        let file = disk
-            .open(&name)?
-            .ok_or(falconer_core::log::disk::Errno::EIO)?;
+        let file = disk.open(&name)?.ok_or(falconer_log::disk::Errno::EIO)?;
         let mut offset = 0;
         let bytes = disk.len(&file)?;
         while offset < bytes {
@@ -512,7 +510,7 @@ fn send_oldest_snapshot(
                 break;
             }
         }
-        Ok::<_, falconer_core::log::disk::Errno>(())
+        Ok::<_, falconer_log::disk::Errno>(())
     };
     read().map_err(|errno| format!("cannot read {name}: {errno}"))
 }

@@ -1,0 +1,210 @@
+//! Tests of how the log shares a small disk with the snapshots, beside a peer that has stopped.
+
+use super::sync_driver::{log, run};
+use crate::disk::{Disk, Errno};
+use crate::feed::{self, LogReadError};
+use crate::testing::disk::{DiskFault, SimDisk};
+use crate::testing::log_model::{self, CONFIG, SEGMENT_BYTES, batch_of};
+use crate::{DiskRoom, Journal, JournalEffect, LogConfig, recovery, release, segment, snapshot};
+use falconer_wire::batch::LogPosition;
+
+const GENEROUS: LogConfig = LogConfig {
+    slots_for_peers: 60,
+    ..CONFIG
+};
+/// Each snapshot counts as this large, whatever its file holds.
+const SNAPSHOT_BYTES: u64 = 2 * SEGMENT_BYTES;
+
+struct SmallDisk {
+    disk: SimDisk,
+    segments_max: u64,
+    journal: Journal,
+    ends: Vec<LogPosition>,
+    refusals: u32,
+}
+
+impl SmallDisk {
+    fn new(segments_max: u64) -> SmallDisk {
+        let disk = SimDisk::new(1);
+        let (journal, ends) = log(&disk, SEGMENT_BYTES, GENEROUS, 1, 5000);
+        SmallDisk {
+            disk,
+            segments_max,
+            journal,
+            ends,
+            refusals: 0,
+        }
+    }
+
+    fn tail(&self) -> LogPosition {
+        self.ends[self.ends.len() - 1]
+    }
+
+    fn allocated_segments(&self) -> u64 {
+        let is_allocated = |name: &&String| {
+            segment::slot_of(name)
+                .is_some_and(|slot| !release::is_marked(&self.disk.contents(name), slot))
+        };
+        self.disk
+            .list()
+            .unwrap()
+            .iter()
+            .filter(is_allocated)
+            .count() as u64
+    }
+
+    fn free_bytes(&self) -> u64 {
+        let snapshots = self
+            .disk
+            .list()
+            .unwrap()
+            .iter()
+            .filter_map(|name| snapshot::zxid_of(name))
+            .count() as u64;
+        (self.segments_max * SEGMENT_BYTES)
+            .saturating_sub(self.allocated_segments() * SEGMENT_BYTES + snapshots * SNAPSHOT_BYTES)
+    }
+
+    /// Executes the effects, and measures the disk after each job.
+    fn settle(&mut self, mut effects: Vec<JournalEffect>, now_ms: u64) {
+        while let Some(effect) = effects.pop() {
+            match effect {
+                JournalEffect::Write {
+                    op,
+                    slot,
+                    offset,
+                    frame,
+                } => {
+                    log_model::write(&self.disk, slot, offset, frame.bytes()).unwrap();
+                    self.journal.on_written(op, Ok(()), now_ms, &mut effects);
+                }
+                JournalEffect::Background(job) => {
+                    let result = job.run(&self.disk);
+                    self.journal.set_disk_room(DiskRoom {
+                        free_bytes: self.free_bytes(),
+                        holds_snapshots: true,
+                    });
+                    self.journal.background_done(result, now_ms, &mut effects);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn write(&mut self, batches: u32) {
+        for _ in 0..batches {
+            let batch = batch_of(self.tail(), self.tail().zxid.next(), &[5000]);
+            let mut effects = Vec::new();
+            let now_ms = 1000 * self.ends.len() as u64;
+            self.journal.observe(SNAPSHOT_BYTES, now_ms);
+            self.journal.set_disk_room(DiskRoom {
+                free_bytes: self.free_bytes(),
+                holds_snapshots: true,
+            });
+            self.journal.retain(Some(self.ends[1].zxid));
+            self.ends.push(batch.position());
+            self.journal.append(batch, |_| None, &mut effects);
+            self.settle(effects, now_ms);
+            if self.journal.wants_snapshot() {
+                self.journal.snapshot_started();
+                let fits = self.free_bytes() >= SNAPSHOT_BYTES;
+                let mut effects = Vec::new();
+                self.refusals += u32::from(!fits);
+                let written = if fits {
+                    log_model::write_snapshot(&self.disk, self.tail())
+                } else {
+                    Err(Errno::ENOSPC)
+                };
+                self.journal.snapshot_written(written, now_ms, &mut effects);
+                self.settle(effects, now_ms);
+            }
+        }
+    }
+
+    fn restart(&mut self) {
+        let found = recovery::open(&self.disk).unwrap();
+        assert_eq!(found.tail, self.tail());
+        self.journal = Journal::new(&found, GENEROUS, 2);
+    }
+}
+
+#[test]
+fn the_log_grows_for_a_peer_only_into_what_the_snapshots_leave() {
+    let mut server = SmallDisk::new(16);
+    server.write(300);
+    assert_eq!((server.refusals, server.allocated_segments()), (0, 10));
+}
+
+#[test]
+fn old_snapshots_make_way_before_a_new_one_fails() {
+    for segments_max in 8..16 {
+        let mut server = SmallDisk::new(segments_max);
+        server.write(200);
+        assert_eq!(server.refusals, 0, "{segments_max} segments");
+    }
+}
+
+#[test]
+fn a_log_that_fills_the_disk_releases_segments_and_takes_them_back() {
+    for restarts in [false, true] {
+        let mut server = SmallDisk::new(99);
+        server.write(100);
+        let slots = server.journal.superblock().slots;
+        let old_map = server.journal.reader_map();
+        server.segments_max = 12;
+        server.write(100);
+        assert!(
+            slots > 12
+                && server.allocated_segments() <= 6
+                && server.refusals == 0
+                && !server.journal.space_low()
+        );
+        assert_eq!(
+            feed::read(&server.disk, &old_map, server.ends[1], 1).err(),
+            Some(LogReadError::Gone)
+        );
+        if restarts {
+            server.restart();
+        }
+        server.segments_max = 99;
+        server.write(40);
+        assert!(
+            server.allocated_segments() > 8 && server.journal.superblock().slots == slots,
+            "released slots are refilled first"
+        );
+        server.restart();
+    }
+}
+
+#[test]
+fn a_power_cut_during_a_release_loses_nothing() {
+    let mut server = SmallDisk::new(99);
+    server.write(100);
+    for (op, seed) in (1..=4).flat_map(|op| (0..20).map(move |seed| (op, seed))) {
+        let disk = server.disk.fork();
+        let oldest = server.journal.reader_map().segments[0].header.slot;
+        disk.strike(disk.ops() + op, DiskFault::PowerCut);
+        assert!(release::release(&disk, oldest).is_err());
+        disk.power_on(seed);
+        let found = recovery::open(&disk).unwrap();
+        assert_eq!(found.tail, server.tail());
+        run(
+            &disk,
+            &mut Journal::new(&found, GENEROUS, 2),
+            |journal, out| journal.tick(0, out),
+        );
+    }
+}
+
+#[test]
+fn the_snapshot_that_a_learner_fetches_outlives_newer_ones() {
+    let mut server = SmallDisk::new(99);
+    server.write(20);
+    let sent = server.journal.superblock().snapshot.unwrap();
+    server.journal.retain_snapshot(Some(sent.position.zxid));
+    server.write(80);
+    assert!(server.disk.list().unwrap().contains(&sent.file_name()));
+    server.journal.retain_snapshot(None);
+    server.write(20);
+    assert!(!server.disk.list().unwrap().contains(&sent.file_name()));
+}

@@ -1,0 +1,304 @@
+//! The replicated state as of one zxid: znodes, ACLs, sessions, and the index of nodes to reap.
+//!
+//! [`TreeState::apply`] advances the state. A [`TreeView`] is an immutable published version that
+//! any thread can read. The state is a function of the history, so servers that applied the same
+//! transactions give the same responses. [`TreeView::digest`] verifies this.
+//!
+//! ```text
+//! TreeView ── TreeRoot ── NodeStore ── PathIndex: keyed hash of the path -> block: stat, name, data
+//!  │           │           └────────── RecordTable: records of parents and owned nodes ── HeapBTree: names of the children
+//!  │           └───────── SessionStore ── HeapBTree: id -> record ── HeapBTree: numbers of ephemeral nodes
+//!  └── AclLists, Quotas   nodes and sessions live in the Heap; versions share unchanged blocks
+//! TreeState = newest TreeView + writer-only indexes: AclTable, ReapIndex
+//! ```
+//! The module uses no clock, I/O or randomness. Applying cannot fail: prepare has made all
+//! decisions, and an inconsistent change is skipped. Prepare also enforces permissions, versions
+//! and quotas; this module only tracks quota usage.
+
+mod acl;
+mod apply;
+mod block;
+pub mod child_sets;
+mod compaction;
+mod digest;
+mod flip;
+mod heap;
+mod hints;
+pub mod id_map;
+pub mod index;
+#[cfg(test)]
+mod model;
+mod multi;
+pub mod networks;
+mod nodes;
+mod ordered;
+pub mod owner;
+mod parents;
+pub mod path;
+mod path_index;
+mod pinned;
+mod preconditions;
+mod prefetch;
+mod quota;
+mod reap;
+mod removal;
+pub mod replacement;
+mod replay;
+mod resolve;
+mod scrub;
+mod search;
+mod session;
+pub mod slab;
+pub mod snapshot;
+mod table;
+#[cfg(test)]
+mod tests;
+mod totals;
+mod versions;
+mod view;
+mod walk;
+
+pub use acl::{AclId, PERMS_ALL};
+pub use apply::{ApplyOptions, ApplyOutput, ChangeKind, NodeChange, OpResult};
+pub use flip::BitFlip;
+pub use heap::{PrefaultTask, set_huge_pages, set_prefaulter};
+pub use hints::NodeHints;
+pub use path_index::TOGETHER as PREFETCHED_TOGETHER;
+pub use prefetch::TxnPrefetcher;
+pub use quota::QuotaRoot;
+pub use quota::{Quota, QuotaValues};
+pub use replay::LogReplayer;
+pub use resolve::ChangePath;
+pub use scrub::TreeScrub;
+pub use search::SearchResult;
+pub use session::SessionRecord;
+pub use view::{NodeRef, TreeView};
+pub use walk::TreeDamage;
+
+use acl::{AclLists, AclTable};
+use block::{NodeBlock, NodeHeader};
+use falconer_wire::zxid::Zxid;
+use heap::Heap;
+use nodes::{NodeInit, NodeStore};
+use quota::Quotas;
+use reap::ReapIndex;
+use session::SessionStore;
+use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::sync::Arc;
+use totals::SubtreeTotals;
+use view::TreeRoot;
+
+/// The mutable state that transactions are applied to. It is read through its [`TreeView`].
+pub struct TreeState {
+    heap: Heap,
+    /// The version being built.
+    view: TreeView,
+    acls: AclTable,
+    reap: ReapIndex,
+    /// Cached hashes of long data ([`digest::LONG_DATA_BYTES`]), keyed by the secret and the public
+    /// hash of the path.
+    long_data: BTreeMap<(u64, u64), u128>,
+    /// Position of the compaction in progress, if any.
+    compaction: Option<compaction::CompactionCursor>,
+    parents: parents::OpenParents,
+    parent_numbers: resolve::ParentNumbers,
+    totals_writer: totals::TotalsWriter,
+    pending_stats: digest::PendingStats,
+    unindexed: replay::UnindexedNodes,
+    /// By server id: the disk that was admitted last, and the zxid of its first admission.
+    /// Snapshots do not include this.
+    admissions: BTreeMap<u16, (u128, Zxid)>,
+}
+
+impl Deref for TreeState {
+    type Target = TreeView;
+
+    fn deref(&self) -> &TreeView {
+        &self.view
+    }
+}
+
+impl TreeState {
+    /// Returns the state before the first transaction: `/`, `/zookeeper`, `/zookeeper/quota` and
+    /// `/zookeeper/config`, with empty data and zero stats as in ZooKeeper. `/zookeeper/config` is
+    /// read-only and has aversion -1.
+    pub fn new(with_digest: bool) -> TreeState {
+        TreeState::with_seed(with_digest, 0)
+    }
+
+    /// Like [`TreeState::new`], with a secret random `seed` that prevents clients from choosing
+    /// colliding paths. The seed does not affect any result.
+    pub fn with_seed(with_digest: bool, seed: u64) -> TreeState {
+        let mut state = TreeState::empty(with_digest, seed);
+        let read_only = state.acls.intern_read_only(&mut state.view.acls);
+        let open = state.acls.add_ref(AclId::OPEN);
+        let (heap, root) = state.parts();
+        let node = NodeBlock::store(
+            heap,
+            &NodeHeader::of(Zxid::ZERO, 0, open.0, nodes::ROOT),
+            "",
+            Some(b""),
+        );
+        let mut top = root.nodes.location_of(node, path::ROOT);
+        root.nodes.index(heap, top);
+        assert_eq!(root.nodes.number(heap, &mut top), nodes::ROOT);
+        root.data_bytes = path::ROOT.len() as u64;
+        let mut parent = nodes::ROOT;
+        for path in ["/zookeeper", "/zookeeper/quota", "/zookeeper/config"] {
+            let acl = if path == "/zookeeper/config" {
+                read_only
+            } else {
+                state.acls.add_ref(AclId::OPEN)
+            };
+            let init = NodeInit {
+                head: NodeHeader::of(Zxid::ZERO, 0, acl.0, parent),
+                owner: 0,
+                name: path::name(path),
+                data: Some(b""),
+            };
+            let totals = SubtreeTotals::of_node(path, 0);
+            if parent != nodes::ROOT {
+                state.add_to_totals(nodes::ROOT, totals, path);
+            }
+            let (heap, root) = state.parts();
+            let mut siblings = root.nodes.record(heap.mem(), parent).children;
+            siblings.insert(heap, init.name.as_bytes(), 0);
+            let node = root.nodes.create(heap, &init, siblings, totals);
+            let mut location = root.nodes.location_of(node, path);
+            root.nodes.index(heap, location);
+            root.data_bytes += path.len() as u64;
+            match path {
+                "/zookeeper" => parent = root.nodes.number(heap, &mut location),
+                "/zookeeper/config" => {
+                    let number = root.nodes.number(heap, &mut location);
+                    root.nodes
+                        .change_extra(heap, number, |extra| extra.aversion = -1);
+                }
+                _ => {}
+            }
+        }
+        // System nodes do not count as child creations.
+        for parent in [nodes::ROOT, parent] {
+            let (heap, root) = state.parts();
+            root.nodes
+                .change_extra(heap, parent, |extra| extra.creates = 0);
+        }
+        state.view.root.digest = with_digest.then(|| state.compute_digest());
+        state
+    }
+
+    fn empty(with_digest: bool, seed: u64) -> TreeState {
+        let mut heap = Heap::new();
+        let mut acls = AclLists::default();
+        let table = AclTable::new(&mut acls, seed);
+        let root = TreeRoot {
+            nodes: NodeStore::new(&mut heap, seed),
+            sessions: SessionStore::default(),
+            child_sets: Default::default(),
+            digest: with_digest.then_some(0),
+            applied: Zxid::ZERO,
+            ephemeral_count: 0,
+            data_bytes: 0,
+            skipped: 0,
+        };
+        let view = TreeView {
+            // SAFETY: the `TreeState` owns the heap and this view. It lends the view only through
+            // `&self`, and writes only through `&mut self`.
+            reader: unsafe { heap.own_reader() },
+            acls,
+            quotas: Quotas::new(seed),
+            root,
+            totals: Default::default(),
+            pinned: Default::default(),
+            largest_object_bytes: 0,
+        };
+        TreeState {
+            heap,
+            view,
+            acls: table,
+            reap: Default::default(),
+            long_data: Default::default(),
+            compaction: None,
+            parents: Default::default(),
+            parent_numbers: Default::default(),
+            totals_writer: Default::default(),
+            pending_stats: Default::default(),
+            unindexed: Default::default(),
+            admissions: BTreeMap::new(),
+        }
+    }
+
+    /// The latest admission of each server since the snapshot that this state was loaded from:
+    /// server id, disk id and zxid.
+    pub fn admissions(&self) -> impl Iterator<Item = (u16, u128, Zxid)> {
+        self.admissions
+            .iter()
+            .map(|(server, (disk, zxid))| (*server, *disk, *zxid))
+    }
+
+    fn admit(&mut self, server: u16, disk: u128, zxid: Zxid) {
+        if self
+            .admissions
+            .get(&server)
+            .is_none_or(|(known, _)| *known != disk)
+        {
+            self.admissions.insert(server, (disk, zxid));
+        }
+    }
+
+    /// Publishes the current state as an immutable view for any thread. This is cheap, but later
+    /// changes copy the blocks they modify.
+    pub fn publish(&mut self) -> Arc<TreeView> {
+        self.settle();
+        let totals = self.publish_totals();
+        let reader = self.heap.publish();
+        self.view.pinned.bytes = self.heap.garbage_bytes();
+        Arc::new(TreeView {
+            reader,
+            totals,
+            pinned: self.view.pinned.clone(),
+            largest_object_bytes: self.heap.largest_object_bytes(),
+            acls: self.view.acls.clone(),
+            quotas: self.view.quotas.clone(),
+            root: self.view.root,
+        })
+    }
+
+    /// Returns the memory used by nodes, sessions, ACLs and quotas, including nodes that only older
+    /// views reach.
+    pub fn memory_bytes(&self) -> usize {
+        self.heap.used_bytes() + self.acls.bytes() + self.quotas.bytes
+    }
+
+    /// Returns whether publishing more versions would free a significant amount of memory.
+    pub fn has_garbage(&self) -> bool {
+        self.heap.has_garbage()
+    }
+
+    /// Returns the memory that the heap holds from the operating system, including free slots
+    /// between objects.
+    pub fn resident_bytes(&self) -> usize {
+        self.heap.resident_bytes()
+    }
+
+    /// Returns the empty containers that once had children.
+    pub fn idle_containers(&self) -> impl Iterator<Item = NodeRef<'_>> {
+        self.reap.containers().map(|number| self.numbered(number))
+    }
+
+    /// Returns the containers created before `before_ms` (Unix time) that never had a child, oldest
+    /// first.
+    pub fn unused_containers(&self, before_ms: i64) -> impl Iterator<Item = NodeRef<'_>> {
+        self.reap
+            .unused_before(before_ms)
+            .map(|number| self.numbered(number))
+    }
+
+    /// Returns the childless TTL nodes that expired before `now_ms` (Unix time), oldest first.
+    pub fn expired_ttl(&self, now_ms: i64) -> impl Iterator<Item = NodeRef<'_>> {
+        self.reap
+            .expired_before(now_ms)
+            .map(|number| self.numbered(number))
+    }
+}

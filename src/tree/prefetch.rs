@@ -1,0 +1,316 @@
+//! Prefetches the nodes that upcoming requests and changes will access.
+//!
+//! A large tree does not fit in the CPU caches, so an isolated lookup spends most of its time
+//! waiting for memory. Prefetching is only a hint and never affects results.
+
+use super::block::NONE;
+use super::ordered::HeapBTree;
+use super::path_index::{NODE_LINES, TOGETHER};
+use super::{ChangePath, TreeState, TreeView, path};
+use falconer_wire::request::scan::NodeWrite;
+use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
+use smallvec::SmallVec;
+
+/// Trees with fewer nodes fit in a core's caches and are not prefetched.
+const NODES_MIN: usize = 2000;
+
+/// Collects paths that are about to be looked up and prefetches them in groups. Dropping it
+/// prefetches the last group.
+pub struct PathPrefetcher<'v> {
+    view: &'v TreeView,
+    keys: [u64; TOGETHER],
+    len: usize,
+    /// The number of parents among the keys, and the key of the last.
+    parents: usize,
+    last_parent: u64,
+}
+
+impl TreeView {
+    /// Returns a prefetcher, or `None` if the tree is too small to benefit.
+    pub fn prefetch(&self) -> Option<PathPrefetcher<'_>> {
+        (self.node_count() >= NODES_MIN).then(|| PathPrefetcher {
+            view: self,
+            keys: [0; TOGETHER],
+            len: 0,
+            parents: 0,
+            last_parent: 0,
+        })
+    }
+
+    /// Returns the `items` unchanged, and prefetches the nodes at their paths one group at a time.
+    #[inline]
+    pub fn prefetching<T>(
+        &self,
+        items: impl Iterator<Item = T>,
+        path: impl Fn(&T) -> &str,
+    ) -> impl Iterator<Item = T> {
+        let mut items = items.fuse();
+        let mut group = [const { None }; TOGETHER];
+        let mut next = TOGETHER;
+        std::iter::from_fn(move || {
+            if next == TOGETHER {
+                let Some(mut prefetch) = self.prefetch() else {
+                    return items.next();
+                };
+                for (slot, item) in group.iter_mut().zip(&mut items) {
+                    prefetch.add(path(slot.insert(item)).as_bytes());
+                }
+                next = 0;
+            }
+            next += 1;
+            group[next - 1].take()
+        })
+    }
+
+    /// Call before each operation of a multi is validated. Continues where
+    /// [`PathPrefetcher::add_write`] has stopped.
+    #[inline]
+    pub fn prefetch_in_request<'r>(
+        &self,
+        writes: &mut impl Iterator<Item = NodeWrite<'r>>,
+        index: usize,
+    ) {
+        if index > 0
+            && index.is_multiple_of(TOGETHER)
+            && let Some(mut prefetch) = self.prefetch()
+        {
+            prefetch.add_group(writes.skip(if index == TOGETHER { TOGETHER } else { 0 }));
+        }
+    }
+}
+
+impl PathPrefetcher<'_> {
+    /// Adds a path, which need not be valid.
+    #[inline]
+    pub fn add(&mut self, path: &[u8]) {
+        self.add_key(self.view.root.nodes.key(path));
+    }
+
+    /// Adds the nodes that validating a request reads. Only the start of a long multi would stay in
+    /// the cache. Returns the number of operations that it covers.
+    #[inline]
+    pub fn add_write(&mut self, op: i32, body: &[u8]) -> usize {
+        self.add_group(NodeWrite::all(op, body))
+    }
+
+    #[inline]
+    fn add_group<'r>(&mut self, writes: impl Iterator<Item = NodeWrite<'r>>) -> usize {
+        let mut count = 0;
+        for write in writes.take(TOGETHER) {
+            count += 1;
+            if !write.is_sequential {
+                self.add(write.path);
+            }
+            if write.changes_parent() {
+                let key = self
+                    .view
+                    .root
+                    .nodes
+                    .key(&write.path[..path::last_slash(write.path).unwrap_or(0)]);
+                if std::mem::replace(&mut self.last_parent, key) != key {
+                    self.parents += 1;
+                    self.add_key(key);
+                }
+            }
+        }
+        count
+    }
+
+    #[inline]
+    fn add_key(&mut self, key: u64) {
+        self.keys[self.len] = key;
+        self.len += 1;
+        if self.len == TOGETHER {
+            self.flush();
+        }
+    }
+
+    fn flush(&mut self) {
+        // A single lookup has no other cache misses to overlap with.
+        if let keys @ [_, _, ..] = &self.keys[..std::mem::take(&mut self.len)] {
+            let nodes = &self.view.root.nodes;
+            let mem = self.view.reader.mem();
+            let found = nodes.prefetch(mem, keys);
+            if std::mem::take(&mut self.parents) > 1 {
+                nodes.prefetch_records_of(mem, &found);
+            }
+            nodes.prefetch_lineages(mem, &found);
+        }
+    }
+}
+
+impl Drop for PathPrefetcher<'_> {
+    fn drop(&mut self) {
+        self.flush();
+    }
+}
+
+/// Prepares the paths of a sequence of transactions in groups, and prefetches what applying them
+/// reads.
+pub struct TxnPrefetcher<'t, I: Iterator> {
+    /// The changes of each transaction that has not been prefetched yet.
+    upcoming: std::iter::Peekable<I>,
+    paths: [ChangePath<'t>; TOGETHER],
+    /// The number of paths of each transaction in the group that is not applied yet, last first,
+    /// and the position of the next path.
+    counts: SmallVec<[u8; TOGETHER]>,
+    next: usize,
+}
+
+impl<'t, I: Iterator<Item = &'t [ArchivedChange<'t>]>> TxnPrefetcher<'t, I> {
+    pub fn new(txns: I) -> Self {
+        TxnPrefetcher {
+            upcoming: txns.peekable(),
+            paths: [ChangePath::EMPTY; TOGETHER],
+            counts: SmallVec::new(),
+            next: 0,
+        }
+    }
+
+    /// Call before applying each transaction. Returns the paths of its changes, or none for a long
+    /// multi.
+    #[inline]
+    pub fn step(&mut self, state: &TreeState) -> &mut [ChangePath<'t>] {
+        if self.counts.is_empty() {
+            self.prepare_group(state);
+        }
+        let count = self.counts.pop().map_or(0, usize::from);
+        self.next += count;
+        &mut self.paths[self.next - count..self.next]
+    }
+
+    fn prepare_group(&mut self, state: &TreeState) {
+        let mut len = 0;
+        while let Some(changes) = self
+            .upcoming
+            .next_if(|changes| len + changes.len() <= TOGETHER && self.counts.len() < TOGETHER)
+        {
+            for change in changes {
+                self.paths[len] = ChangePath::of(state, change);
+                len += 1;
+            }
+            self.counts.push(changes.len() as u8);
+        }
+        if self.counts.is_empty() {
+            self.upcoming.next();
+        }
+        self.counts.reverse();
+        self.next = 0;
+        state.prefetch_changes(&self.paths[..len]);
+    }
+}
+
+impl TreeState {
+    /// Call before each change of a multi. A [`TxnPrefetcher`] covers only short ones.
+    #[inline]
+    pub(super) fn prefetch_in_multi(&self, paths: &[ChangePath<'_>], index: usize) {
+        if paths.len() > TOGETHER && index.is_multiple_of(TOGETHER) {
+            self.prefetch_changes(&paths[index..paths.len().min(index + TOGETHER)]);
+        }
+    }
+
+    /// Prefetches the nodes of up to [`TOGETHER`] changes. For creates and deletes, also prefetches
+    /// the parents and their child lists.
+    fn prefetch_changes(&self, paths: &[ChangePath<'_>]) {
+        if paths.len() < 2 || self.node_count() < NODES_MIN {
+            return;
+        }
+        let nodes = &self.root.nodes;
+        let mem = self.heap.mem();
+        let mut keys = [0; TOGETHER];
+        let mut numbers = [NONE; TOGETHER];
+        let mut searches = [(HeapBTree::default(), &[][..]); TOGETHER];
+        let mut parents = 0;
+        let mut last_parent = 0;
+        for (path, key) in paths.iter().zip(&mut keys) {
+            *key = path.key;
+            if path.has_parent()
+                && std::mem::replace(&mut last_parent, path.parent.hash) != path.parent.hash
+            {
+                numbers[parents] = self.parent_numbers.guess(path.parent);
+                searches[parents].1 = path.name().as_bytes();
+                parents += 1;
+            }
+        }
+        nodes.prefetch_records(mem, &numbers[..parents]);
+        nodes.prefetch_lineages(mem, &nodes.prefetch(mem, &keys[..paths.len()]));
+        let mut lists = 0;
+        for (at, number) in numbers[..parents].iter().enumerate() {
+            let record = nodes.record(mem, *number);
+            mem.prefetch(record.node, NODE_LINES);
+            searches[lists] = (record.children, searches[at].1);
+            lists += usize::from(record.count > 0);
+        }
+        HeapBTree::prefetch(mem, &mut searches[..lists]);
+    }
+}
+
+/// The prefetcher of the library's API. It covers only the nodes of single changes.
+pub struct ChangePrefetcher<I> {
+    upcoming: I,
+    position: usize,
+}
+
+impl TreeState {
+    /// Returns a prefetcher for the transactions of one batch.
+    pub fn ahead<'t, I: Iterator<Item = &'t ArchivedTxn<'t>>>(
+        txns: I,
+    ) -> ChangePrefetcher<impl Iterator<Item = Option<&'t str>>> {
+        use ArchivedChange::{Create, Delete, SetData};
+        let upcoming = txns.map(|txn| match &txn.op {
+            ArchivedOp::Change(
+                Create { path, .. } | Delete { path, .. } | SetData { path, .. },
+            ) => Some(&**path),
+            _ => None,
+        });
+        ChangePrefetcher {
+            upcoming,
+            position: 0,
+        }
+    }
+}
+
+impl<'p, I: Iterator<Item = Option<&'p str>>> ChangePrefetcher<I> {
+    /// Call before applying each transaction.
+    pub fn step(&mut self, state: &TreeState) {
+        if self.position.is_multiple_of(TOGETHER) {
+            let mut prefetch = state.prefetch();
+            for path in self.upcoming.by_ref().take(TOGETHER).flatten() {
+                if let Some(prefetch) = &mut prefetch {
+                    prefetch.add(path.as_bytes());
+                }
+            }
+        }
+        self.position += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::model::{OwnedChange, OwnedOp, batch_of};
+    use super::*;
+    use falconer_wire::zxid::Zxid;
+
+    #[test]
+    fn prefetching_returns_every_item_in_order() {
+        let create = |path, parent_creates| OwnedChange::Create {
+            path,
+            data: None,
+            acl: 0,
+            owner: 0,
+            parent_creates,
+        };
+        let changes = (1..=NODES_MIN as u32 / 2)
+            .flat_map(|n| [create(format!("/{n}"), n), create(format!("/{n}/a"), 1)]);
+        let mut state = TreeState::new(false);
+        let batch = batch_of(Zxid::new(1, 1), &OwnedOp::Multi(changes.collect()));
+        for txn in batch.txns() {
+            state.apply(txn, &mut Default::default(), Default::default());
+        }
+        assert!(state.prefetch().is_some());
+        for count in [0, 1, TOGETHER, TOGETHER + 1, 3 * TOGETHER - 1] {
+            let paths = (0..count).map(|n| format!("/{n}/a"));
+            assert!(state.prefetching(paths.clone(), String::as_str).eq(paths));
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Splits and hashes the path of a change once, for prefetching, for the check of its multi and for
+//! applying it.
+
+use super::block::NONE;
+use super::heap::HeapHandle;
+use super::nodes::NodeExtra;
+use super::path::{self, HashedPath};
+use super::{NodeRef, TreeState, TreeView};
+use falconer_wire::txn::ArchivedChange;
+
+/// 32 KiB.
+const PARENT_SLOTS: usize = 8192;
+
+/// The path of a change, and what is known about it.
+#[derive(Clone, Copy)]
+pub struct ChangePath<'t> {
+    pub(super) node: HashedPath<'t>,
+    /// The keyed hash of the path.
+    pub(super) key: u64,
+    /// Empty unless the change creates or deletes a node that can have a parent.
+    pub(super) parent: HashedPath<'t>,
+    /// The parent's number, once the path is verified. Otherwise [`NONE`].
+    pub(super) parent_number: u32,
+    /// The node's block, if it was looked up and nothing has changed since.
+    pub(super) handle: HeapHandle,
+}
+
+impl<'t> ChangePath<'t> {
+    pub(super) const EMPTY: ChangePath<'static> = ChangePath {
+        node: HashedPath::EMPTY,
+        key: 0,
+        parent: HashedPath::EMPTY,
+        parent_number: NONE,
+        handle: HeapHandle::NONE,
+    };
+
+    /// For a change of the node alone.
+    #[inline]
+    pub(super) fn of_node(view: &TreeView, path: &'t str) -> ChangePath<'t> {
+        ChangePath {
+            node: HashedPath::of(path),
+            key: view.root.nodes.key(path),
+            ..ChangePath::EMPTY
+        }
+    }
+
+    #[inline]
+    pub(super) fn of(view: &TreeView, change: &'t ArchivedChange<'t>) -> ChangePath<'t> {
+        let (path, parent) = match change {
+            ArchivedChange::Create { path, .. }
+            | ArchivedChange::Delete { path, .. }
+            | ArchivedChange::DeleteTree { path, .. } => (
+                path,
+                path::parent(path).filter(|_| !path.ends_with('/') && !path.starts_with("//")),
+            ),
+            ArchivedChange::SetData { path, .. } | ArchivedChange::SetAcl { path, .. } => {
+                (path, None)
+            }
+            ArchivedChange::Check
+            | ArchivedChange::CreateSkipped { .. }
+            | ArchivedChange::DeleteSkipped => return ChangePath::EMPTY,
+        };
+        ChangePath {
+            parent: parent.map_or(HashedPath::EMPTY, HashedPath::of),
+            ..ChangePath::of_node(view, path)
+        }
+    }
+
+    /// Returns the [`path::hash`] of the node and, for a create or delete, of its parent, if this
+    /// was made from the very same string.
+    #[inline]
+    pub fn hashes_of(&self, path: &str) -> Option<(u64, u64)> {
+        std::ptr::eq(self.node.path, path).then_some((self.node.hash, self.parent.hash))
+    }
+
+    #[inline]
+    pub(super) fn has_parent(&self) -> bool {
+        !self.parent.path.is_empty()
+    }
+
+    #[inline(always)]
+    pub(super) fn name(&self) -> &'t str {
+        match self.parent.path.len() {
+            0 | 1 => path::name(self.node.path),
+            len => &self.node.path[len + 1..],
+        }
+    }
+}
+
+/// A direct-mapped cache from the path hashes of recent parents to their numbers, which saves the
+/// descent through the path index. An entry is only a guess: some number that has been assigned.
+pub(super) struct ParentNumbers(Box<[u32]>);
+
+impl Default for ParentNumbers {
+    fn default() -> ParentNumbers {
+        ParentNumbers(vec![super::nodes::ROOT; PARENT_SLOTS].into())
+    }
+}
+
+impl ParentNumbers {
+    #[inline]
+    pub(super) fn guess(&self, parent: HashedPath<'_>) -> u32 {
+        self.0[parent.hash as usize % PARENT_SLOTS]
+    }
+
+    #[inline]
+    pub(super) fn insert(&mut self, parent: HashedPath<'_>, number: u32) {
+        self.0[parent.hash as usize % PARENT_SLOTS] = number;
+    }
+}
+
+impl TreeState {
+    /// Returns the node of the change that is applied next, which then needs no lookup.
+    #[inline]
+    pub fn find_changed(&self, path: &mut ChangePath<'_>) -> Option<NodeRef<'_>> {
+        path.handle = self.locate(path, NONE)?.handle;
+        Some(self.node(path.handle))
+    }
+
+    /// Returns the number and the record of the node at this path, if it has recently been a
+    /// parent.
+    #[inline(always)]
+    pub(super) fn recent_parent(&self, parent: HashedPath<'_>) -> Option<(u32, NodeExtra)> {
+        let number = self.parent_numbers.guess(parent);
+        let nodes = &self.root.nodes;
+        let mem = self.heap.mem();
+        let record = nodes.record(mem, number);
+        // A free record has no creates. Nor has a new node with a reused number, which a log replay
+        // may not have indexed yet.
+        (record.creates > 0 && nodes.is_at(mem, record.node, parent.path))
+            .then_some((number, record))
+    }
+}

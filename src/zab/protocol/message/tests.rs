@@ -1,0 +1,606 @@
+//! Tests of the peer message encoding: messages round-trip, and corrupted bytes are either rejected
+//! or the canonical encoding of another message.
+
+use super::*;
+use crate::voting::watermarks::AckWatermark;
+use falconer_log::repair::MissingBatch;
+use falconer_log::snapshot::SnapshotPointer;
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::batch::{BatchBuilder, LogPosition};
+use falconer_wire::code::Code;
+use falconer_wire::limits::SNAPSHOT_CHUNK_BYTES;
+use falconer_wire::raw_batch::RawBatch;
+use falconer_wire::txn::{Op, Origin, Txn};
+use falconer_wire::zxid::Zxid;
+use proptest::prelude::*;
+use std::sync::Arc;
+
+fn samples() -> Vec<PeerMessage<'static>> {
+    let p = |n: u32| LogPosition {
+        zxid: Zxid::new(n, 7),
+        chain: u128::from(n) << 90 | 5,
+    };
+    let pointer = SnapshotPointer {
+        position: p(3),
+        bytes: 1 << 40,
+        digest: 77,
+    };
+    let refused = ForwardResponseCode::Refused(Code::SYSTEM_ERROR);
+    vec![
+        PeerMessage::PreVote {
+            round: 9,
+            last: p(1),
+            members: Zxid::begin(256),
+            ended: 4,
+        },
+        PeerMessage::PreVoteReply {
+            round: 9,
+            granted: true,
+            member: false,
+            bootstraps: true,
+            cluster: 3,
+            promised: 4,
+            last: p(2),
+        },
+        PeerMessage::NewEpoch {
+            epoch: 5,
+            kind: EpochKind::Bootstrap,
+            cluster: 1 << 100,
+            last: p(1),
+            members: Zxid(7),
+            version: 1,
+        },
+        PeerMessage::NewEpoch {
+            epoch: 5,
+            kind: EpochKind::Vote,
+            cluster: 1 << 100,
+            last: p(1),
+            members: Zxid(7),
+            version: 2,
+        },
+        PeerMessage::AckEpoch {
+            epoch: 5,
+            attempt: 6,
+            granted: true,
+            member: true,
+            disk_id: 7,
+            promised: 5,
+            table: vec![p(1), p(2)],
+        },
+        PeerMessage::SyncStart {
+            epoch: 5,
+            attempt: 6,
+            sync: SyncMode::Diff,
+        },
+        PeerMessage::SyncStart {
+            epoch: 5,
+            attempt: 6,
+            sync: SyncMode::Trunc(p(1)),
+        },
+        PeerMessage::SyncStart {
+            epoch: 5,
+            attempt: 6,
+            sync: SyncMode::Snap(pointer),
+        },
+        PeerMessage::NeedSnapshot { epoch: 5 },
+        PeerMessage::SnapshotWanted {
+            epoch: 5,
+            zxid: Zxid(8),
+            offset: 9,
+        },
+        PeerMessage::SnapshotChunk {
+            epoch: 5,
+            zxid: Zxid(8),
+            offset: 9,
+            bytes: b"some",
+        },
+        PeerMessage::Append {
+            epoch: 5,
+            committed: Zxid(3),
+            round: 4,
+            batch: None,
+        },
+        PeerMessage::Append {
+            epoch: 5,
+            committed: Zxid(3),
+            round: 4,
+            batch: Some(RawBatch::copy_of(b"not a batch")),
+        },
+        PeerMessage::Ack {
+            epoch: 5,
+            upto: p(4),
+            round: 4,
+            full: true,
+        },
+        PeerMessage::Touch {
+            epoch: 5,
+            round: 4,
+            sessions: vec![-1, 1 << 57],
+        },
+        PeerMessage::Forward {
+            epoch: 5,
+            boot: 2,
+            shard: 1,
+            submit: b"raw",
+        },
+        PeerMessage::Answer {
+            epoch: 5,
+            boot: 9,
+            shard: 1,
+            conn: 2,
+            sequence: 3,
+            after: Zxid(4),
+            code: refused,
+        },
+        PeerMessage::StepDown { successor: 3 },
+        PeerMessage::Admitted { epoch: 5 },
+        PeerMessage::Watermarks {
+            disks: vec![
+                AckWatermark {
+                    server: 3,
+                    disk_id: 1 << 90,
+                    zxid: Zxid(8),
+                },
+                AckWatermark {
+                    server: 4,
+                    disk_id: 1,
+                    zxid: Zxid(9),
+                },
+            ],
+        },
+        PeerMessage::RepairRequest(MissingBatch {
+            before: Zxid(8),
+            chain: 1 << 90,
+        }),
+        PeerMessage::RepairResponse(
+            MissingBatch {
+                before: Zxid(8),
+                chain: 1 << 90,
+            },
+            None,
+        ),
+        PeerMessage::RepairResponse(
+            MissingBatch {
+                before: Zxid(8),
+                chain: 1 << 90,
+            },
+            Some(RawBatch::copy_of(b"not a batch")),
+        ),
+    ]
+}
+
+#[test]
+fn messages_round_trip() {
+    for message in samples() {
+        let mut bytes = Vec::new();
+        message.encode(&mut bytes);
+        assert_eq!(frame_len(&bytes), Ok(Some(bytes.len())));
+        assert_eq!(PeerMessage::decode(&bytes[4..]), Ok(message));
+    }
+}
+
+#[test]
+fn short_and_long_frames_are_refused() {
+    for message in samples() {
+        let mut bytes = Vec::new();
+        message.encode(&mut bytes);
+        let open_ended = matches!(
+            message,
+            PeerMessage::SnapshotChunk { .. }
+                | PeerMessage::Append { .. }
+                | PeerMessage::Forward { .. }
+                | PeerMessage::RepairResponse(..)
+        );
+        for len in 4..bytes.len() - if open_ended { 11 } else { 0 } {
+            assert!(
+                PeerMessage::decode(&bytes[4..len]).is_err(),
+                "{message:?} truncated to {len} bytes"
+            );
+            assert_eq!(frame_len(&bytes[..len]), Ok(None));
+        }
+        bytes.push(0);
+        assert!(
+            open_ended || PeerMessage::decode(&bytes[4..]).is_err(),
+            "{message:?} with a trailing byte"
+        );
+    }
+}
+
+#[test]
+fn wrong_counts_and_lengths_are_rejected() {
+    assert_eq!(
+        frame_len(&u32::MAX.to_le_bytes()),
+        Err(PeerDecodeError::Length(u32::MAX as usize))
+    );
+    assert_eq!(frame_len(&[0; 4]), Err(PeerDecodeError::Length(0)));
+    let mut touch = vec![11];
+    touch.extend_from_slice(&[0; 12]);
+    touch.extend_from_slice(&u32::MAX.to_le_bytes());
+    assert_eq!(PeerMessage::decode(&touch), Err(PeerDecodeError::Shape));
+    assert_eq!(PeerMessage::decode(&[99]), Err(PeerDecodeError::Kind(99)));
+}
+
+#[test]
+fn an_append_decodes_with_its_batch_in_a_separate_buffer() {
+    let mut bytes = Vec::new();
+    PeerMessage::Append {
+        epoch: 5,
+        committed: Zxid(3),
+        round: 4,
+        batch: None,
+    }
+    .encode(&mut bytes);
+    let whole = PeerMessage::Append {
+        epoch: 5,
+        committed: Zxid(3),
+        round: 4,
+        batch: Some(RawBatch::copy_of(b"not a batch")),
+    };
+    assert_eq!(
+        PeerMessage::with_batch(&bytes[4..], RawBatch::copy_of(b"not a batch")),
+        Ok(whole)
+    );
+    bytes.extend_from_slice(b"twice");
+    assert_eq!(
+        PeerMessage::with_batch(&bytes[4..], RawBatch::copy_of(b"not a batch")),
+        Err(PeerDecodeError::Shape)
+    );
+    assert_eq!(
+        PeerMessage::with_batch(&[14], RawBatch::copy_of(b"not a batch")),
+        Err(PeerDecodeError::Shape)
+    );
+}
+
+#[test]
+fn an_append_with_a_shared_batch_encodes_to_the_same_bytes() {
+    let mut builder = BatchBuilder::default();
+    let txn = Txn {
+        zxid: Zxid::begin(5),
+        time_ms: 0,
+        session: 0,
+        origin: Origin::default(),
+        op: Op::NewEpoch { leader: 1 },
+    };
+    builder.push(&txn).unwrap();
+    let batch = Arc::new(builder.close(7, Zxid::ZERO, 0, AlignedBuf::with_capacity(4096)));
+    let outgoing = EncodedPeerMessage::append(5, Zxid(3), 4, batch.clone());
+    let mut bytes = Vec::new();
+    PeerMessage::Append {
+        epoch: 5,
+        committed: Zxid(3),
+        round: 4,
+        batch: Some(RawBatch::copy_of(batch.bytes())),
+    }
+    .encode(&mut bytes);
+    assert!(outgoing.to_frame() == bytes && outgoing.bytes() == bytes.len());
+    assert_eq!(frame_len(&bytes), Ok(Some(bytes.len())));
+}
+
+/// Wire numbers of the message kinds that the property tests generate.
+const KINDS: std::ops::RangeInclusive<u8> = 1..=18;
+
+/// Random field values for a message of any kind.
+#[derive(Clone, Debug)]
+struct MessageFields {
+    kind: u8,
+    choice: u8,
+    flags: [bool; 2],
+    numbers: [u64; 4],
+    wide: [u128; 2],
+    bytes: Vec<u8>,
+    /// Epoch delta, counter and chain hash of each entry.
+    table: Vec<(u8, u32, u128)>,
+}
+
+fn draw() -> impl Strategy<Value = MessageFields> {
+    let table = prop::collection::vec((1..u8::MAX, any::<u32>(), any::<u128>()), 1..6);
+    // Favour small numbers: zeros and ones expose shifted fields.
+    let number = || prop_oneof![any::<u64>(), 0..3u64];
+    let numbers = [number(), number(), number(), number()];
+    let bytes = prop::collection::vec(any::<u8>(), 1..60);
+    (
+        KINDS,
+        0..12u8,
+        any::<[bool; 2]>(),
+        numbers,
+        any::<[u128; 2]>(),
+        bytes,
+        table,
+    )
+        .prop_map(
+            |(kind, choice, flags, numbers, wide, bytes, table)| MessageFields {
+                kind,
+                choice,
+                flags,
+                numbers,
+                wide,
+                bytes,
+                table,
+            },
+        )
+}
+
+impl MessageFields {
+    fn message(&self) -> PeerMessage<'_> {
+        let MessageFields {
+            flags: [granted, member],
+            numbers: [a, b, c, d],
+            wide: [chain, cluster],
+            ref bytes,
+            ..
+        } = *self;
+        let epoch = a as u32;
+        let zxid = Zxid(b);
+        let position = LogPosition {
+            zxid: Zxid(b),
+            chain,
+        };
+        match self.kind {
+            1 => PeerMessage::PreVote {
+                round: a,
+                last: position,
+                members: zxid,
+                ended: c as u32,
+            },
+            2 => PeerMessage::PreVoteReply {
+                round: a,
+                granted,
+                member,
+                bootstraps: d.is_multiple_of(2),
+                cluster,
+                promised: c as u32,
+                last: position,
+            },
+            3 => {
+                let kind = [
+                    EpochKind::Vote,
+                    EpochKind::Bootstrap,
+                    EpochKind::Established,
+                    EpochKind::Found,
+                ][usize::from(self.choice % 4)];
+                PeerMessage::NewEpoch {
+                    epoch,
+                    kind,
+                    cluster,
+                    last: position,
+                    members: zxid,
+                    version: 1 + c as u16 % 64,
+                }
+            }
+            4 => PeerMessage::AckEpoch {
+                epoch,
+                attempt: c,
+                granted,
+                member,
+                disk_id: 7 << 70,
+                promised: d as u32,
+                table: self.table(),
+            },
+            5 => {
+                let pointer = SnapshotPointer {
+                    position,
+                    bytes: c,
+                    digest: cluster,
+                };
+                let sync = [
+                    SyncMode::Diff,
+                    SyncMode::Trunc(position),
+                    SyncMode::Snap(pointer),
+                ][usize::from(self.choice % 3)];
+                PeerMessage::SyncStart {
+                    epoch,
+                    attempt: d,
+                    sync,
+                }
+            }
+            6 => PeerMessage::NeedSnapshot { epoch },
+            7 => PeerMessage::SnapshotWanted {
+                epoch,
+                zxid,
+                offset: c,
+            },
+            8 => PeerMessage::SnapshotChunk {
+                epoch,
+                zxid,
+                offset: c,
+                bytes,
+            },
+            9 => PeerMessage::Append {
+                epoch,
+                committed: zxid,
+                round: c,
+                batch: granted.then(|| RawBatch::copy_of(bytes)),
+            },
+            10 => PeerMessage::Ack {
+                epoch,
+                upto: position,
+                round: c,
+                full: granted,
+            },
+            11 => PeerMessage::Touch {
+                epoch,
+                round: c,
+                sessions: bytes
+                    .iter()
+                    .map(|byte| i64::from(*byte) - (d as i64 >> 1))
+                    .collect(),
+            },
+            12 => PeerMessage::Forward {
+                epoch,
+                boot: b as u32,
+                shard: c as u16,
+                submit: bytes,
+            },
+            13 => {
+                let code = [
+                    ForwardResponseCode::Refused(Code(d as i32)),
+                    ForwardResponseCode::Drop,
+                    ForwardResponseCode::Synced,
+                ][usize::from(self.choice % 3)];
+                let conn = chain as u64;
+                let after = Zxid(cluster as u64);
+                PeerMessage::Answer {
+                    epoch,
+                    boot: b as u32,
+                    shard: c as u16,
+                    conn,
+                    sequence: d as u32,
+                    after,
+                    code,
+                }
+            }
+            14 => PeerMessage::StepDown {
+                successor: a as u16,
+            },
+            15 => PeerMessage::Admitted { epoch },
+            16 => PeerMessage::Watermarks {
+                disks: bytes
+                    .iter()
+                    .map(|byte| AckWatermark {
+                        server: c as u16,
+                        disk_id: chain,
+                        zxid: Zxid(b ^ u64::from(*byte)),
+                    })
+                    .collect(),
+            },
+            17 => PeerMessage::RepairRequest(MissingBatch {
+                before: zxid,
+                chain,
+            }),
+            18 => PeerMessage::RepairResponse(
+                MissingBatch {
+                    before: zxid,
+                    chain,
+                },
+                granted.then(|| RawBatch::copy_of(bytes)),
+            ),
+            other => unreachable!("kind {other}"),
+        }
+    }
+
+    fn table(&self) -> Vec<LogPosition> {
+        let mut epoch = 0;
+        let entry = |&(gap, counter, chain): &(u8, u32, u128)| {
+            epoch += u32::from(gap);
+            LogPosition {
+                zxid: Zxid::new(epoch, counter),
+                chain,
+            }
+        };
+        self.table.iter().map(entry).collect()
+    }
+
+    fn frame(&self) -> Vec<u8> {
+        let mut frame = Vec::new();
+        self.message().encode(&mut frame);
+        frame
+    }
+}
+
+/// A corruption of bytes in transit.
+#[derive(Clone, Debug)]
+enum WireCorruption {
+    Flip(usize, u8),
+    Cut(usize),
+    Insert(usize, u8),
+    Remove(usize),
+    Swap(usize, usize),
+}
+
+fn corruption() -> impl Strategy<Value = WireCorruption> {
+    prop_oneof![
+        (any::<usize>(), 0..8u8).prop_map(|(at, bit)| WireCorruption::Flip(at, bit)),
+        any::<usize>().prop_map(WireCorruption::Cut),
+        (any::<usize>(), any::<u8>()).prop_map(|(at, byte)| WireCorruption::Insert(at, byte)),
+        any::<usize>().prop_map(WireCorruption::Remove),
+        (any::<usize>(), any::<usize>()).prop_map(|(a, b)| WireCorruption::Swap(a, b)),
+    ]
+}
+
+impl WireCorruption {
+    fn apply_to(&self, bytes: &mut Vec<u8>) {
+        let len = bytes.len();
+        if len == 0 {
+            return;
+        }
+        match *self {
+            WireCorruption::Flip(at, bit) => bytes[at % len] ^= 1 << bit,
+            WireCorruption::Cut(at) => bytes.truncate(at % len),
+            WireCorruption::Insert(at, byte) => bytes.insert(at % (len + 1), byte),
+            WireCorruption::Remove(at) => drop(bytes.remove(at % len)),
+            WireCorruption::Swap(a, b) => bytes.swap(a % len, b % len),
+        }
+    }
+}
+
+/// Asserts that `fields` is rejected or is the canonical encoding of the decoded message.
+fn refused_or_canonical(fields: &[u8]) {
+    if let Ok(message) = PeerMessage::decode(fields) {
+        let mut again = Vec::new();
+        message.encode(&mut again);
+        assert_eq!(&again[4..], fields, "{message:?}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(2000))]
+
+    #[test]
+    fn arbitrary_messages_round_trip(draw in draw()) {
+        let frame = draw.frame();
+        prop_assert_eq!(frame_len(&frame), Ok(Some(frame.len())));
+        prop_assert_eq!(PeerMessage::decode(&frame[4..]), Ok(draw.message()));
+        prop_assert_eq!(frame[4], draw.kind);
+    }
+
+    #[test]
+    fn a_corrupted_message_is_rejected_or_decodes_differently(
+        draw in draw(),
+        damages in prop::collection::vec(corruption(), 1..4),
+    ) {
+        let mut fields = draw.frame().split_off(4);
+        for damage in &damages {
+            damage.apply_to(&mut fields);
+        }
+        refused_or_canonical(&fields);
+    }
+
+    #[test]
+    fn random_bytes_are_rejected_or_decode_canonically(fields in prop::collection::vec(any::<u8>(), 0..120), kind in KINDS) {
+        refused_or_canonical(&fields);
+        refused_or_canonical(&[&[kind], &fields[..]].concat());
+    }
+
+    #[test]
+    fn a_corrupted_length_never_exceeds_the_input(draw in draw(), damage in corruption(), more in 0..9usize) {
+        let mut bytes = draw.frame();
+        bytes.resize(bytes.len() + more, 7);
+        let mut prefix = bytes[..4].to_vec();
+        damage.apply_to(&mut prefix);
+        bytes.splice(..4, prefix);
+        if let Ok(Some(len)) = frame_len(&bytes) {
+            prop_assert!(len > 4 && len <= bytes.len());
+        }
+    }
+}
+
+#[test]
+fn empty_and_oversized_snapshot_chunks_are_rejected() {
+    let chunk = |bytes: &[u8]| {
+        let mut frame = Vec::new();
+        PeerMessage::SnapshotChunk {
+            epoch: 1,
+            zxid: Zxid(2),
+            offset: 3,
+            bytes,
+        }
+        .encode(&mut frame);
+        PeerMessage::decode(&frame[4..]).map(|_| ())
+    };
+    assert_eq!(chunk(&vec![1; SNAPSHOT_CHUNK_BYTES]), Ok(()));
+    assert_eq!(
+        chunk(&vec![1; SNAPSHOT_CHUNK_BYTES + 1]),
+        Err(PeerDecodeError::Shape)
+    );
+    assert_eq!(chunk(&[]), Err(PeerDecodeError::Shape));
+}

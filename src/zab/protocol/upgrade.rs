@@ -1,0 +1,76 @@
+//! Negotiates the [data format](falconer_wire::data_format). A new epoch
+//! uses the newest version that all members, including observers, and all connected peers support.
+//! The leader renews its epoch when a newer version becomes possible. The version is persisted with
+//! the epoch promise and never decreases, so no log holds records that its server cannot read after
+//! a restart.
+
+use crate::context::ZabContext;
+use falconer_wire::{data_format, mutant};
+
+impl ZabContext {
+    /// Returns the protocol version of the current epoch. Newer features are neither sent nor
+    /// logged.
+    pub(crate) fn version(&self) -> u16 {
+        self.disk.promise().version
+    }
+
+    /// Returns the protocol version for the next epoch. A member that is not connected blocks an
+    /// upgrade, except in the `first` epoch, when it has no data yet.
+    pub(crate) fn next_version(&self, first: bool) -> u16 {
+        let reads = |server| {
+            if server == self.me() {
+                self.config.version
+            } else {
+                self.outbox.version_of(server)
+            }
+        };
+        let common = self
+            .voters
+            .servers()
+            .filter(|server| !first || *server == self.me())
+            .chain(self.outbox.peers())
+            .map(reads)
+            .min()
+            .unwrap_or(0);
+        let common = if mutant!(NewVersionTooEarly) {
+            self.config.version
+        } else {
+            common.min(self.config.version)
+        };
+        data_format::usable_up_to(common).max(self.disk.promise().version)
+    }
+
+    /// Whether this server can follow an epoch of `version`, even if it would not move to that
+    /// version as the leader.
+    pub(crate) fn supports(&self, version: u16) -> bool {
+        let newest = if self.config.version >= data_format::DEFAULT {
+            data_format::NEWEST
+        } else {
+            self.config.version
+        };
+        version <= newest && data_format::usable_up_to(version) == version
+    }
+
+    /// Whether every member and connected peer can read `version`, although the ensemble may not
+    /// use it.
+    pub(crate) fn do_all_read(&self, version: u16) -> bool {
+        let mut others = self
+            .voters
+            .servers()
+            .chain(self.outbox.peers())
+            .filter(|server| *server != self.me());
+        self.version() >= version || others.all(|server| self.outbox.version_of(server) >= version)
+    }
+
+    /// Disconnects peers that do not support the version that the ensemble has moved to since their
+    /// handshake.
+    pub(crate) fn disconnect_outdated_peers(&mut self) {
+        let is_older = |peer: &u16| self.outbox.version_of(*peer) < self.disk.promise().version;
+        for peer in self.outbox.peers().filter(is_older).collect::<Vec<_>>() {
+            self.disconnect(
+                peer,
+                "peer does not support the ensemble's protocol version",
+            );
+        }
+    }
+}
