@@ -1,4 +1,4 @@
-//! Date formatting for Java-compatible output and version strings.
+//! Date formatting for Java-compatible output.
 //!
 //! All dates are UTC, so the output does not depend on the machine's time zone.
 
@@ -22,13 +22,6 @@ pub fn log_date(ms: i64) -> String {
     )
 }
 
-/// Formats Unix time in seconds as a build date: `2026-11-24 19:29 UTC`.
-pub fn build_date(seconds: i64) -> String {
-    utc(SignedDuration::from_secs(seconds))
-        .strftime("%Y-%m-%d %H:%M UTC")
-        .to_string()
-}
-
 /// Saturates at the years -9999 and 9999. `jiff::Timestamp` ends before 9999-12-31, the expiry date
 /// of certificates that never expire.
 fn utc(since_epoch: SignedDuration) -> DateTime {
@@ -49,6 +42,5 @@ mod tests {
         assert_eq!(date(i64::MAX), "Fri Dec 31 23:59:59 UTC 9999");
         assert_eq!(log_date(7), "1970-01-01 00:00:00,007");
         assert_eq!(log_date(1_795_548_562_534), "2026-11-24 19:29:22,534");
-        assert_eq!(build_date(1_729_207_260), "2024-10-17 23:21 UTC");
     }
 }

@@ -13,7 +13,7 @@ impl Lines {
         self.fields([text]);
     }
 
-    pub fn indented(&mut self, text: impl Display) {
+    pub(crate) fn indented(&mut self, text: impl Display) {
         self.0.push('\t');
         self.line(text);
     }
@@ -29,7 +29,7 @@ impl Lines {
 
     /// Writes a line of `mntr`. Collectors split these at any whitespace, so whitespace in the name
     /// is escaped too.
-    pub fn metric(&mut self, name: &str, value: impl Display) {
+    pub(crate) fn metric(&mut self, name: &str, value: impl Display) {
         let escape = |c: char| {
             if c.is_whitespace() {
                 format!("\\u{:04x}", c as u32)

@@ -3,9 +3,8 @@
 //!
 //! The caller supplies cumulative totals and the time at every tick; this module reads no clock.
 
-pub use super::windows::{
-    HistoryPoint, LatencyTotals, LatencyWindow, LatencyWindows, MINUTE_MS, TICK_MS,
-};
+pub(crate) use super::windows::{HistoryPoint, LatencyWindow, LatencyWindows, MINUTE_MS};
+pub use super::windows::{LatencyTotals, TICK_MS};
 
 use super::stats::ServerStats;
 use falconer_core::timing::LatencyHistogram;

@@ -44,4 +44,4 @@ pub use stats::{
 };
 pub use stats::{MemoryPressure, ProblemCounts, Symptoms};
 
-pub use falconer_config::reported::{EnsembleSettings, ReportedSettings};
+pub use falconer_config::reported::ReportedSettings;

@@ -210,7 +210,7 @@ pub struct ProblemCounts {
 
 impl ServerStats {
     /// Returns true if the server serves all clients, not only read-only ones.
-    pub fn serves_all(&self) -> bool {
+    pub(crate) fn serves_all(&self) -> bool {
         self.serving && self.mode != ServerMode::ReadOnly
     }
 

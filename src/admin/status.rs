@@ -5,7 +5,7 @@
 //! membership, and no node data.
 
 pub use super::stats::{AdminListener, DiskUsage, ListChangeStatus, MemoryUsage};
-pub use super::windows::RecentStats;
+pub(crate) use super::windows::RecentStats;
 
 use super::certificate::CertificateLife;
 use super::integrity::IntegrityStatus;

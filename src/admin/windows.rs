@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// Interval at which the caller should call [`crate::history::StatsHistory::tick`].
 pub const TICK_MS: u64 = 2000;
-pub const MINUTE_MS: u64 = 60_000;
+pub(crate) const MINUTE_MS: u64 = 60_000;
 
 /// Cumulative stats since the server started.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -41,7 +41,7 @@ pub struct LatencyWindow {
 }
 
 impl LatencyWindow {
-    pub fn recent(&self) -> RecentStats {
+    pub(crate) fn recent(&self) -> RecentStats {
         let per_s =
             |times: &LatencyHistogram| times.count() as f64 * 1000.0 / self.span_ms.max(1) as f64;
         RecentStats {

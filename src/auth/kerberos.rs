@@ -8,7 +8,7 @@
 pub const FIRST_BYTE: u8 = 0x60;
 /// The security layer without signing or encryption. The three bytes after it are a buffer size,
 /// which is then unused.
-pub const NO_PROTECTION: u8 = 1;
+pub(crate) const NO_PROTECTION: u8 = 1;
 const OFFER: [u8; 4] = [NO_PROTECTION, 1, 0, 0];
 
 /// A GSSAPI security context for one client. Error strings are meant for the log.

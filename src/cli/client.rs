@@ -19,7 +19,7 @@ pub struct CommandWithOptions<O> {
     pub options: O,
 }
 
-pub type Client = CommandWithOptions<ClientOptions>;
+pub(crate) type Client = CommandWithOptions<ClientOptions>;
 
 #[derive(Args, Clone, Debug)]
 pub struct ClientOptions {
@@ -31,7 +31,7 @@ pub struct ClientOptions {
 
 impl Client {
     /// Opens a session, runs the command and closes the session.
-    pub fn run(&self) -> Result<(), CliError> {
+    pub(crate) fn run(&self) -> Result<(), CliError> {
         if let ClientCommand::Cp(cp) = &self.command
             && cp.names_both_servers()
         {

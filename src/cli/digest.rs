@@ -3,8 +3,9 @@
 //! The password is never an argument, because arguments are visible in the process list and the
 //! shell history.
 
+use crate::Exit;
 use crate::error::CliError;
-use crate::{Exit, print};
+use crate::output::print;
 use clap::Args;
 use falconer_auth::digest::{self, DigestAlgorithm};
 use falconer_config::{ConfigError, ConfigSources};
@@ -42,7 +43,7 @@ fn algorithm(name: &str) -> Result<DigestAlgorithm, &'static str> {
 }
 
 /// Runs `falconer digest`.
-pub fn run(arguments: &Digest) -> Exit {
+pub(crate) fn run(arguments: &Digest) -> Exit {
     match arguments.line() {
         Ok(line) => print(line, Exit::Clean),
         Err(error) => {

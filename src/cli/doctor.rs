@@ -4,7 +4,7 @@
 //!
 //! Changes no system setting. The only file it writes is a temporary one, which it removes.
 
-pub use falconer_host::disk::durable_writes;
+pub(crate) use falconer_host::disk::durable_writes;
 
 use crate::Exit;
 use crate::output::print;
@@ -85,7 +85,7 @@ fn bad(text: impl Into<String>) -> DoctorFinding {
 }
 
 /// Prints the findings to standard output. Exits with 1 if any finding is bad, otherwise with 0.
-pub fn run(doctor: &Doctor) -> Exit {
+pub(crate) fn run(doctor: &Doctor) -> Exit {
     let width = LineWidth::of_stdout();
     let mut worst = DoctorVerdict::Good;
     for finding in check_machine(&doctor.data_dir)

@@ -60,7 +60,7 @@ pub struct Export {
 }
 
 /// Prints a summary to standard output.
-pub fn run(export: &Export) -> Exit {
+pub(crate) fn run(export: &Export) -> Exit {
     match export.run() {
         Ok(text) => print(text, Exit::Clean),
         Err(text) => {

@@ -11,7 +11,7 @@ mod client;
 mod commands;
 mod connection;
 mod digest;
-pub mod doctor;
+mod doctor;
 mod ensemble;
 mod error;
 mod export;
@@ -32,42 +32,35 @@ mod tls;
 mod top;
 mod watch;
 
-pub use backup::{BackupCommand, run as backup};
-pub use client::Client;
-pub use connection::{ConsumerError, FeedConsumer, FeedOptions};
-pub use digest::{Digest, run as digest};
-pub use doctor::{Doctor, run as doctor};
-pub use ensemble::{Ensemble, run as ensemble};
-pub use export::{Export, run as export};
-pub use falconer_client::blocking::error::Exit;
-pub use help::manual::{Completions, Man, completions, man};
-pub use import::{Import, run as import};
-pub use login::SaslClientExchange;
-pub use mirror::{Mirror, run as mirror};
-pub use output::print;
-pub use recipes::{Elect, Lock, MemberArgs, QueueArgs, WatchArgs, run as hold};
-pub use recover::{Recover, run as recover};
-pub use serve::{Serve, ServeFlags};
-pub use shell::{Shell, run as shell};
-pub use status::{StatusCommand, run as status};
-pub use takeover::{Takeover, run as takeover};
-pub use tls::certs::{Certs, run as certs};
-pub use tls::check::{TlsCommand, run as tls};
-pub use tls_options::TlsOptions;
-pub use top::{TopArguments, run as top};
-
-pub use {duration::parse_duration, falconer_host::table::markdown_table, login::start_sasl};
-
+use backup::BackupCommand;
 use clap::error::{ContextKind, ContextValue};
 use clap::{FromArgMatches, Parser, Subcommand};
+use client::Client;
 use commands::with_two_dashes;
+use digest::Digest;
+use doctor::Doctor;
+use ensemble::Ensemble;
 use error::CliError;
-use falconer_client::blocking::{access, login, tls_options};
+use export::Export;
+use falconer_client::blocking::error::Exit;
+use falconer_client::blocking::{access, tls_options};
 use falconer_client::path;
 use falconer_host::duration;
 use falconer_runtime::logging::stderr_line;
+use help::manual::{Completions, Man, completions, man};
 use help::overview::definition;
+use import::Import;
+use mirror::Mirror;
+use recipes::{Elect, Lock, MemberArgs, QueueArgs, WatchArgs};
+use recover::Recover;
+use serve::{Serve, ServeFlags};
+use shell::Shell;
+use status::StatusCommand;
 use std::process::ExitCode;
+use takeover::Takeover;
+use tls::certs::Certs;
+use tls::check::TlsCommand;
+use top::TopArguments;
 
 /// A ZooKeeper-compatible coordination server and its client.
 #[derive(Parser, Debug)]
@@ -180,29 +173,29 @@ pub enum Command {
 pub fn main(commit: &'static str) -> ExitCode {
     falconer_host::version::set_commit(commit);
     match Arguments::read().into_command() {
-        Command::Backup(command) => backup(&command).into(),
-        Command::Certs(arguments) => certs(&arguments).into(),
+        Command::Backup(command) => backup::run(&command).into(),
+        Command::Certs(arguments) => tls::certs::run(&arguments).into(),
         Command::Client(command) => run_client(&command).into(),
         Command::Completions(arguments) => completions(&arguments).into(),
-        Command::Digest(arguments) => digest(&arguments).into(),
-        Command::Doctor(arguments) => doctor(&arguments).into(),
-        Command::Elect(arguments) => hold(&arguments),
-        Command::Ensemble(arguments) => ensemble(&arguments).into(),
-        Command::Export(arguments) => export(&arguments).into(),
-        Command::Import(arguments) => import(&arguments).into(),
-        Command::Lock(arguments) => hold(&arguments),
+        Command::Digest(arguments) => digest::run(&arguments).into(),
+        Command::Doctor(arguments) => doctor::run(&arguments).into(),
+        Command::Elect(arguments) => recipes::run(&arguments),
+        Command::Ensemble(arguments) => ensemble::run(&arguments).into(),
+        Command::Export(arguments) => export::run(&arguments).into(),
+        Command::Import(arguments) => import::run(&arguments).into(),
+        Command::Lock(arguments) => recipes::run(&arguments),
         Command::Man(arguments) => man(&arguments).into(),
-        Command::Member(arguments) => hold(&arguments),
-        Command::Mirror(arguments) => mirror(&arguments).into(),
-        Command::Queue(arguments) => hold(&arguments),
-        Command::Recover(arguments) => recover(&arguments).into(),
+        Command::Member(arguments) => recipes::run(&arguments),
+        Command::Mirror(arguments) => mirror::run(&arguments).into(),
+        Command::Queue(arguments) => recipes::run(&arguments),
+        Command::Recover(arguments) => recover::run(&arguments).into(),
         Command::Serve(arguments) => serve::run(&arguments),
-        Command::Shell(arguments) => shell(&arguments).into(),
-        Command::Status(arguments) => status(&arguments).into(),
-        Command::Takeover(arguments) => takeover(&arguments).into(),
-        Command::Tls(arguments) => tls(&arguments).into(),
-        Command::Top(arguments) => top(&arguments).into(),
-        Command::Watch(arguments) => hold(&arguments),
+        Command::Shell(arguments) => shell::run(&arguments).into(),
+        Command::Status(arguments) => status::run(&arguments).into(),
+        Command::Takeover(arguments) => takeover::run(&arguments).into(),
+        Command::Tls(arguments) => tls::check::run(&arguments).into(),
+        Command::Top(arguments) => top::run(&arguments).into(),
+        Command::Watch(arguments) => recipes::run(&arguments),
     }
 }
 

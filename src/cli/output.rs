@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Prints `text` and returns `exit`, or a failure if the write fails. A closed pipe, as with
 /// `head`, is not a failure.
-pub fn print(text: impl AsRef<[u8]>, exit: Exit) -> Exit {
+pub(crate) fn print(text: impl AsRef<[u8]>, exit: Exit) -> Exit {
     let mut out = CommandOutput::new(false, false);
     match out.write_all(text.as_ref()).and_then(|()| out.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {

@@ -1,8 +1,9 @@
 //! `falconer serve`: maps its arguments to settings, and runs a server with them.
 
+use crate::Exit;
+use crate::output::print;
 use crate::terminal::table::aligned;
 use crate::terminal::welcome;
-use crate::{Exit, print};
 use clap::Args;
 use falconer_config::{
     ConfigError, ConfigSources, LoadOptions, LoadedSettings, Password, SettingFlag, Settings,
@@ -152,7 +153,7 @@ impl Serve {
 
     /// Loads and validates the configuration that the server starts with. A server whose list has
     /// been shortened to itself, or omits it, starts as a member while its data still names peers.
-    pub fn load_settings(&self) -> Result<LoadedSettings, ConfigError> {
+    pub(crate) fn load_settings(&self) -> Result<LoadedSettings, ConfigError> {
         let options = LoadOptions {
             properties: self.settings.properties.clone(),
             strict: self.settings.strict,
@@ -207,7 +208,7 @@ impl Serve {
     }
 
     /// Returns the configuration sources: profile, file and flags.
-    pub fn sources(&self) -> ConfigSources {
+    pub(crate) fn sources(&self) -> ConfigSources {
         let flags = [
             (
                 "--client-port",

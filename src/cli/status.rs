@@ -61,7 +61,7 @@ pub struct StatusCommand {
 
 /// Exits with 0 if there are no findings other than those of a rolling upgrade, and with 1
 /// otherwise.
-pub fn run(arguments: &StatusCommand) -> Exit {
+pub(crate) fn run(arguments: &StatusCommand) -> Exit {
     let (addresses, tls) = match arguments.tls.servers(arguments.server.as_deref()) {
         Ok(servers) => servers,
         Err(error) => {

@@ -74,7 +74,7 @@ struct AdminTop {
     silent: Vec<serde_json::Value>,
 }
 
-pub fn run(arguments: &TopArguments) -> Exit {
+pub(crate) fn run(arguments: &TopArguments) -> Exit {
     let ((addresses, tls), access) = match arguments
         .tls
         .servers(arguments.server.as_deref())

@@ -3,7 +3,7 @@
 
 use crate::error::{ConfigError, ConfigLocation};
 use crate::secret::PeerSecretConfig;
-pub use falconer_wire::members::Member as ServerConfig;
+pub(crate) use falconer_wire::members::Member as ServerConfig;
 use falconer_wire::members::Members;
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -46,20 +46,20 @@ pub mod zoo_reference;
 mod zoo_values;
 
 pub use choices::{IoRuntime, LogFormat, Pinning, PipelinePlacement};
-pub use ensemble::{EnsembleConfig, ServerConfig};
-pub use error::{ConfigError, ConfigLocation};
+pub use ensemble::EnsembleConfig;
+pub use ensemble::MembershipPath;
+pub use error::ConfigError;
+pub(crate) use error::ConfigLocation;
 pub use falconer_client::config::jaas;
 pub use falconer_client::config::password::is_open;
 pub use jaas::SaslLogin;
+pub use keeper::{KeeperFiles, find_keeper_data};
 pub use links::LinkFiles;
 pub use load::{ConfigSources, LoadOptions, LoadedSettings, SettingFlag, load, load_with};
 pub use properties::java_properties;
-pub use secret::{Password, PeerSecretConfig};
-pub use setting::Setting;
+pub use secret::Password;
 pub use settings::*;
-pub use settings_reference::settings_table;
-pub use text_file::{is_toml, mistake, read};
-pub use tls::{TlsError, TlsFiles, TlsSettings};
-pub use {ensemble::MembershipPath, keeper::KeeperFiles, keeper::find_keeper_data};
+pub use text_file::{is_toml, read};
+pub use tls::{TlsFiles, TlsSettings};
 
 use falconer_client::config::{error, properties, text_file, tls};

@@ -94,7 +94,7 @@ impl ThreadsSection {
     /// Whether the pipeline gets its own thread when `cpus` cores are available. With
     /// [`PipelinePlacement::Auto`] it does if a core remains beside at least three shards, so that
     /// it takes at most a quarter of the cores.
-    pub fn is_dedicated(&self, cpus: usize) -> bool {
+    pub(crate) fn is_dedicated(&self, cpus: usize) -> bool {
         match self.pipeline {
             PipelinePlacement::Auto => {
                 (3..cpus).contains(&self.shards.unwrap_or(cpus.saturating_sub(1)))

@@ -67,7 +67,7 @@ impl Setting {
     }
 
     /// Describes the valid values.
-    pub fn allowed(&self) -> String {
+    pub(crate) fn allowed(&self) -> String {
         match self.field.kind() {
             SettingKind::Number { min, max } => format!("{min} to {max}"),
             SettingKind::Switch => "true or false".into(),

@@ -53,11 +53,6 @@ pub fn settings_by_subject() -> String {
     contents + &tables
 }
 
-/// Returns all settings as one Markdown table.
-pub fn settings_table() -> String {
-    table(SETTINGS.iter())
-}
-
 fn table<'a>(settings: impl Iterator<Item = &'a Setting>) -> String {
     let defaults = Settings::default();
     let under_zoo = Settings::zookeeper();

@@ -22,10 +22,10 @@ pub const REQUEST: u64 = 200;
 /// Validating, logging and applying a write.
 pub const WRITE: u64 = 2000;
 /// Each byte of a write: it is copied, checksummed, replicated and written to disk.
-pub const BYTE_WRITTEN: u64 = 6;
+pub(crate) const BYTE_WRITTEN: u64 = 6;
 /// Each byte of a write on its shard: a multi is decoded once for validation and again for its
 /// cost.
-pub const BYTE_DECODED: u64 = 2;
+pub(crate) const BYTE_DECODED: u64 = 2;
 /// Each level of a path, at worst: comparing the name, updating subtree counts, and looking up
 /// watches and quotas.
 pub const LEVEL: u64 = 250;
@@ -34,25 +34,25 @@ pub const CHILD: u64 = 300;
 /// Writing a child's name into a list.
 pub const NAME: u64 = 100;
 /// Setting or removing one watch, and hashing and storing each byte of its path.
-pub const WATCH: u64 = 500;
-pub const WATCH_BYTE: u64 = 3;
+pub(crate) const WATCH: u64 = 500;
+pub(crate) const WATCH_BYTE: u64 = 3;
 /// Looking up the recursive watches of one level.
-pub const LOOKUP: u64 = 50;
+pub(crate) const LOOKUP: u64 = 50;
 /// Notifying one watcher of a change.
-pub const EVENT: u64 = 250;
+pub(crate) const EVENT: u64 = 250;
 /// Evaluating one ACL entry.
-pub const ACL_ENTRY: u64 = 150;
+pub(crate) const ACL_ENTRY: u64 = 150;
 /// Minimum for setting an ACL, because pending writes may be making the node large.
 const ACL_SET_MIN: u64 = 20_000;
 /// Each byte of a connection's identities, which are copied and sorted when one is added.
-pub const IDENTITIES_BYTE: u64 = 8;
+pub(crate) const IDENTITIES_BYTE: u64 = 8;
 /// Removing one node of a subtree or session, on the leader and on every other server.
 pub const NODE: u64 = 1000;
 
 /// Returns whether a connection that uses `own` of a shared budget may take `cost` more. While the
 /// total `all` is below `most`, any request is admitted. Above it, each connection keeps a small
 /// budget so that small requests always make progress.
-pub fn may_take(all: u64, most: u64, own: u64, cost: u64) -> bool {
+pub(crate) fn may_take(all: u64, most: u64, own: u64, cost: u64) -> bool {
     all < most || own + cost <= SMALL_SHARE
 }
 
@@ -99,7 +99,7 @@ fn change_cost(state: &TreeView, session: i64, request: &Request<'_>) -> u64 {
 }
 
 /// Estimates the size of a request's response in the current state, including headers.
-pub fn reply_bytes(state: &TreeView, session: i64, request: &Request<'_>) -> usize {
+pub(crate) fn reply_bytes(state: &TreeView, session: i64, request: &Request<'_>) -> usize {
     /// Allowance in bytes for headers, a `Stat` and a path.
     const SMALL: usize = 256;
     const NAME: usize = 40;
@@ -164,7 +164,7 @@ pub(crate) fn of_long_read(state: &TreeView, session: i64, op: i32, body: &[u8])
 
 /// Like [`reply_bytes`], for a frame queued behind writes of its own connection, which may enlarge
 /// the result. `written_bytes`: the size of the largest of those writes.
-pub fn held_reply_bytes(
+pub(crate) fn held_reply_bytes(
     state: &TreeView,
     session: i64,
     frame: &[u8],
@@ -221,7 +221,7 @@ fn weight_removed(state: &TreeView, request: &Request<'_>) -> u64 {
 
 /// Estimates the nodes that a batch changes in multis or removes with subtrees and sessions: work
 /// that its transaction count does not show.
-pub fn nodes_of_steps(state: &TreeView, batch: &Batch) -> u64 {
+pub(crate) fn nodes_of_steps(state: &TreeView, batch: &Batch) -> u64 {
     let of_change = |change: &ArchivedChange<'_>| match change {
         ArchivedChange::DeleteTree { path, .. } => state
             .find(path)
@@ -239,7 +239,7 @@ pub fn nodes_of_steps(state: &TreeView, batch: &Batch) -> u64 {
 }
 
 /// Returns the total [`path::weight`] of the session's ephemeral nodes.
-pub fn weight_owned(state: &TreeView, session: i64) -> u64 {
+pub(crate) fn weight_owned(state: &TreeView, session: i64) -> u64 {
     state
         .session(session)
         .map_or(0, |session| session.ephemeral_weight() as u64)

@@ -59,11 +59,11 @@ pub struct ResponseStats {
 
 impl ResponseStats {
     #[inline]
-    pub fn prompt(&mut self) {
+    pub(crate) fn prompt(&mut self) {
         self.count += 1;
     }
 
-    pub fn late(&mut self, ms: u64) {
+    pub(crate) fn late(&mut self, ms: u64) {
         self.count += 1;
         if ms > 0 {
             self.late.record(ms);

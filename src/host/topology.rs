@@ -72,7 +72,7 @@ impl CpuTopology {
     ///
     /// Among the equally best CPUs the `nth` comes first, so that servers on one machine start at
     /// different CPUs.
-    pub fn best_first(&self, nth: usize) -> Vec<usize> {
+    pub(crate) fn best_first(&self, nth: usize) -> Vec<usize> {
         let rank = |cpu: &Cpu| {
             let siblings_before = self
                 .cpus

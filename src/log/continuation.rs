@@ -43,7 +43,7 @@ fn read_note(block: &[u8], header: &SegmentHeader) -> Option<String> {
 impl RecoveredLog {
     /// Returns the directory in which the log has continued, if these files were moved away from a
     /// running server and lack its later writes.
-    pub fn continued_in<D: Disk>(&self, disk: &D) -> Option<String> {
+    pub(crate) fn continued_in<D: Disk>(&self, disk: &D) -> Option<String> {
         let last = self.last_segment()?;
         read_note(&read_start(disk, &file_name(last.slot)).ok()??, &last)
     }

@@ -15,7 +15,6 @@ impl Errno {
     pub(super) const ENOENT: Errno = Errno(2);
     pub const EIO: Errno = Errno(5);
     pub const ENOSPC: Errno = Errno(28);
-    pub const EDQUOT: Errno = Errno(122);
 
     /// Returns whether a file cannot grow: the disk is full, or a quota or the file size limit is
     /// reached.

@@ -138,7 +138,7 @@ impl Journal {
     }
 
     /// Returns the size of the largest frame that does not extend its segment.
-    pub fn frame_bytes_max(&self) -> u64 {
+    pub(crate) fn frame_bytes_max(&self) -> u64 {
         self.space.segment_bytes() - 2 * BLOCK
     }
 
@@ -162,12 +162,6 @@ impl Journal {
     /// Keeps the snapshot that a learner is fetching, even if enough newer ones are complete.
     pub fn retain_snapshot(&mut self, zxid: Option<Zxid>) {
         self.space.retain_snapshot(zxid);
-    }
-
-    /// Retains the log and the snapshots from which the last `keep_ms` of changes can be rebuilt,
-    /// within `bytes_max` of log segments.
-    pub fn retain_history(&mut self, keep_ms: u64, bytes_max: u64) {
-        self.space.retain_history(keep_ms, bytes_max);
     }
 
     /// Returns the zxid after which every change can be rebuilt.

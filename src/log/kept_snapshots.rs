@@ -1,7 +1,6 @@
 //! Decides which snapshot files stay on disk, and queues the removal of the others.
 
 use super::recovery::RecoveredLog;
-use super::retention::HistoryRetention;
 use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
 
@@ -11,7 +10,6 @@ pub(super) struct KeptSnapshots {
     removals: VecDeque<Zxid>,
     /// A learner is fetching the snapshot with this zxid.
     sent: Option<Zxid>,
-    history: HistoryRetention,
 }
 
 impl KeptSnapshots {
@@ -20,7 +18,6 @@ impl KeptSnapshots {
             kept: recovered.snapshots.iter().copied().collect(),
             removals: recovered.garbage.iter().copied().collect(),
             sent: None,
-            history: HistoryRetention::default(),
         }
     }
 
@@ -41,16 +38,6 @@ impl KeptSnapshots {
         self.sent = zxid;
     }
 
-    // ---- the history of the change feed
-
-    pub(super) fn set_history(&mut self, history: HistoryRetention) {
-        self.history = history;
-    }
-
-    pub(super) fn history_slots_max(&self) -> u32 {
-        self.history.slots_max()
-    }
-
     /// Returns the zxids from which a log that starts at `base` can be applied, in order: 0 if it
     /// is complete, and those of the snapshots.
     pub(super) fn history_starts(&self, base: Zxid) -> impl Iterator<Item = Zxid> {
@@ -59,28 +46,10 @@ impl KeptSnapshots {
             .filter(move |zxid| *zxid >= base)
     }
 
-    /// Returns the one of [`KeptSnapshots::history_starts`] from which history is retained.
-    pub(super) fn history_retained_from(&self, base: Zxid, now_ms: u64) -> Option<Zxid> {
-        self.history
-            .retained_from(self.history_starts(base), now_ms)
-    }
-
-    /// Returns how many of the newest snapshots the retained history needs.
-    pub(super) fn count_for_history(&self, base: Zxid, now_ms: u64) -> usize {
-        let Some(from) = self.history_retained_from(base, now_ms) else {
-            return 0;
-        };
-        let count = self.kept.iter().filter(|zxid| **zxid >= from).count();
-        count.min(self.history.snapshots_max())
-    }
-
-    // ---- additions and removals
-
     /// Adds the snapshot that the superblock now references.
-    pub(super) fn add(&mut self, zxid: Zxid, now_ms: u64) {
+    pub(super) fn add(&mut self, zxid: Zxid) {
         self.kept.retain(|kept| *kept != zxid);
         self.kept.push_back(zxid);
-        self.history.on_snapshot(&self.kept, now_ms);
     }
 
     /// Queues the removal of all but the newest `count` snapshots and the `spared` one.

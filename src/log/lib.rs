@@ -55,7 +55,6 @@ pub mod outgoing;
 pub mod recovery;
 mod release;
 pub mod repair;
-mod retention;
 mod room;
 pub mod salvage;
 mod scan;

@@ -29,9 +29,9 @@ use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeSet;
 
-pub use super::error::{LogCorruption, RecoveryError};
+pub use super::error::RecoveryError;
 pub use super::format::{FormatOptions, format, format_with_snapshot, prepare, unformat};
-pub use super::segment::SLOTS_AT_FORMAT;
+pub(crate) use super::segment::SLOTS_AT_FORMAT;
 
 /// A starting server scans this many segments before its snapshot, so that a peer that lags a
 /// little needs no snapshot.
@@ -254,7 +254,7 @@ pub fn open<D: Disk>(disk: &D) -> Result<RecoveredLog, RecoveryError> {
 /// Like [`open`]. `is_new` is the operator's request to bootstrap a new ensemble; it is ignored if
 /// the directory has a history or replaces a corrupt one. `settled` is called once reads are known
 /// to come from stable storage.
-pub fn open_as<D: Disk>(
+pub(crate) fn open_as<D: Disk>(
     disk: &D,
     is_new: bool,
     settled: impl FnOnce(),
@@ -266,7 +266,7 @@ pub fn open_as<D: Disk>(
 
 /// Waits for another thread that reads the [`named_snapshot`], and returns that snapshot if its
 /// file is intact.
-pub type SnapshotVerdict = Box<dyn FnOnce() -> Option<SnapshotPointer>>;
+pub(crate) type SnapshotVerdict = Box<dyn FnOnce() -> Option<SnapshotPointer>>;
 
 pub(super) fn without_verdict(settled: impl FnOnce()) -> impl FnOnce() -> Option<SnapshotVerdict> {
     || {

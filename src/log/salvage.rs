@@ -5,7 +5,7 @@
 
 use super::directory::read_superblock;
 use super::disk::Disk;
-use super::error::{LogCorruption, RecoveryError};
+use super::error::RecoveryError;
 use super::recovery::{RecoveredLog, inspect_slots, verify};
 use super::segment::{SegmentHeader, file_name, read_start, slot_of};
 use super::slots::SegmentSlots;
@@ -109,13 +109,6 @@ fn salvage_with<D: Disk>(
         has_later_segments,
         is_overwritten: false,
     })
-}
-
-impl LogCorruption {
-    /// Returns the log of [`salvage`].
-    pub fn inspect_as_old_copy<D: Disk>(&self, disk: &D) -> Option<RecoveredLog> {
-        salvage(disk).map(|salvaged| salvaged.log)
-    }
 }
 
 fn snapshot_alone<D: Disk>(disk: &D, superblock: Superblock) -> Option<RecoveredLog> {

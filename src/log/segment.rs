@@ -23,19 +23,19 @@ use std::sync::LazyLock;
 /// Offset of the first frame in a segment.
 pub const FIRST_FRAME: u64 = BLOCK_BYTES as u64;
 /// The smallest usable segment: a header, a frame, a durability mark and one more frame.
-pub const SEGMENT_BYTES_MIN: u64 = 4 * BLOCK_BYTES as u64;
+pub(crate) const SEGMENT_BYTES_MIN: u64 = 4 * BLOCK_BYTES as u64;
 /// The smallest segment that a server may use. It holds the largest transaction of release 0.1.0,
 /// the header and a durability mark.
-pub const SEGMENT_BYTES_SERVING_MIN: u64 = 16 << 20;
+pub(crate) const SEGMENT_BYTES_SERVING_MIN: u64 = 16 << 20;
 const _: () = assert!(
     (FRAME_BYTES_BASIC_MAX + TXN_GROWTH_BYTES_MAX + 4 * BLOCK_BYTES) as u64
         <= SEGMENT_BYTES_SERVING_MIN
 );
 const _: () = assert!(SEGMENT_BYTES as u64 >= SEGMENT_BYTES_SERVING_MIN);
 /// Number of segments that formatting creates.
-pub const SLOTS_AT_FORMAT: u32 = 2;
+pub(crate) const SLOTS_AT_FORMAT: u32 = 2;
 /// Maximum number of slots. File names have four digits.
-pub const SLOTS_MAX: u32 = 10_000;
+pub(crate) const SLOTS_MAX: u32 = 10_000;
 
 const SEGMENT_MAGIC: u32 = u32::from_le_bytes(*b"FSEG");
 const FRAME_MAGIC: u32 = u32::from_le_bytes(*b"FLOG");
@@ -231,7 +231,7 @@ impl LocalHeader {
     }
 
     /// Writes this header into the space reserved in front of `batch`.
-    pub fn stamp(&self, batch: &mut Batch) {
+    pub(crate) fn stamp(&self, batch: &mut Batch) {
         assert_eq!(self.length as usize, batch.bytes().len());
         let bytes = self.encode(batch.bytes());
         batch.local_header_mut().copy_from_slice(&bytes);
@@ -239,7 +239,7 @@ impl LocalHeader {
 
     /// Encodes a durability mark: a block with this header and no batch. `last` is the preceding
     /// batch.
-    pub fn mark(&self, last: LogPosition) -> AlignedBuf {
+    pub(crate) fn mark(&self, last: LogPosition) -> AlignedBuf {
         assert_eq!(self.length, 0, "a mark has no batch");
         let mut block = AlignedBuf::with_capacity(BLOCK_BYTES);
         block[..LOCAL_HEADER_BYTES].copy_from_slice(&self.encode(&[]));
@@ -252,7 +252,7 @@ impl LocalHeader {
 
     /// Returns the position of the preceding batch that the mark in `block` records, if it is
     /// intact.
-    pub fn marked(block: &[u8]) -> Option<LogPosition> {
+    pub(crate) fn marked(block: &[u8]) -> Option<LogPosition> {
         let last = || LogPosition {
             zxid: Zxid(u64::from_le_bytes(get(block, 64))),
             chain: u128::from_le_bytes(get(block, 72)),
@@ -289,7 +289,7 @@ impl LocalHeader {
 
     /// Returns whether the frame was written for this generation of the segment. Ignores the
     /// offset, because writes can be misdirected.
-    pub fn is_of(&self, segment: &SegmentHeader) -> bool {
+    pub(crate) fn is_of(&self, segment: &SegmentHeader) -> bool {
         self.at.sequence == segment.sequence
             && self.generation == segment.generation
             && self.salt == segment.salt
@@ -301,7 +301,7 @@ impl LocalHeader {
     }
 
     /// Returns whether the body of `frame`, which starts with this header, matches its checksum.
-    pub fn body_intact(&self, frame: &[u8]) -> bool {
+    pub(crate) fn body_intact(&self, frame: &[u8]) -> bool {
         let body = &frame[LOCAL_HEADER_BYTES..LOCAL_HEADER_BYTES + self.length as usize];
         crc32c_append(crc32c(&frame[..56]), body) == self.body_crc
     }
@@ -329,7 +329,7 @@ pub fn prepare<D: Disk>(disk: &D, slot: u32, bytes: u64) -> Result<(), Errno> {
 
 /// Runs one step of [`prepare`]: zero-fills `slice`, which must start where the previous step
 /// ended. The file is durable once the slice that ends at `bytes` is done.
-pub fn prepare_slice<D: Disk>(
+pub(crate) fn prepare_slice<D: Disk>(
     disk: &D,
     slot: u32,
     bytes: u64,

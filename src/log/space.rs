@@ -13,7 +13,6 @@ use super::job::{DeferrableWrites, LogJob};
 use super::kept_snapshots::KeptSnapshots;
 use super::missing::MissingFiles;
 use super::recovery::RecoveredLog;
-use super::retention::HistoryRetention;
 use super::room::DiskRoom;
 use super::schedule::{SnapshotFacts, SnapshotSchedule};
 use super::segment::{SLOTS_MAX, SegmentHeader};
@@ -321,13 +320,6 @@ impl LogSpace {
         self.slots.segments_before(self.floor())
     }
 
-    /// See `Journal::retain_history`.
-    pub(super) fn retain_history(&mut self, keep_ms: u64, bytes_max: u64) {
-        let slots_max = (bytes_max / self.segment_bytes()).min(SLOTS_MAX.into()) as u32;
-        self.snapshots
-            .set_history(HistoryRetention::new(keep_ms, slots_max));
-    }
-
     /// Returns the zxid at which the log starts.
     fn log_start(&self) -> Zxid {
         self.slots.base().map_or(self.floor(), |base| base.zxid)
@@ -615,7 +607,7 @@ impl LogSpace {
         Some(LogJob::Release { slot })
     }
 
-    /// Returns whether the log needs another slot, or should have one to keep history.
+    /// Returns whether the log needs another slot, or should have one for peers or as a fallback.
     fn wants_slot(&self, now_ms: u64) -> bool {
         // Truncated slots become free only once a new segment starts, which itself needs one free
         // slot.
@@ -632,18 +624,12 @@ impl LogSpace {
             || (self.obsolete_segments() as u64) < peer_slots)
             && few_before(kept);
         let for_fallback = slots < self.config.slots_for_fallback && few_before(self.fallback());
-        let for_history = slots < self.snapshots.history_slots_max()
-            && self
-                .snapshots
-                .history_retained_from(self.log_start(), now_ms)
-                .is_some_and(few_before);
         let is_needed = slots < self.config.slots
             || few_before(self.floor())
             || self.prepared > 0
             || self.slots.refilling().is_some();
         let is_refused = self.segment_refused && now_ms < self.retry_at_ms;
-        !is_refused
-            && (is_needed || ((for_peers || for_fallback || for_history) && self.may_grow()))
+        !is_refused && (is_needed || ((for_peers || for_fallback) && self.may_grow()))
     }
 
     /// Returns the next step in refilling a released slot, or else in adding one. The host refuses
@@ -756,11 +742,11 @@ impl LogSpace {
             // the flag.
             self.snapshots.set_sent(None);
             self.snapshot_refused = false;
-            self.on_snapshot_referenced(pointer, 1, now_ms);
+            self.on_snapshot_referenced(pointer, 1);
         } else if let Some(pointer) = written.snapshot.filter(|new| Some(*new) != before.snapshot) {
             assert_eq!(self.unreferenced_snapshot.take(), Some(pointer));
             self.schedule.on_finished(now_ms);
-            self.on_snapshot_referenced(pointer, self.config.snapshots_retained, now_ms);
+            self.on_snapshot_referenced(pointer, self.config.snapshots_retained);
         }
         let requested = self
             .promise
@@ -773,13 +759,11 @@ impl LogSpace {
         }
     }
 
-    /// Records that the superblock references a new snapshot, and keeps only the newest `count` and
-    /// those of the retained history.
-    fn on_snapshot_referenced(&mut self, pointer: SnapshotPointer, count: usize, now_ms: u64) {
+    /// Records that the superblock references a new snapshot, and keeps only the newest `count`.
+    fn on_snapshot_referenced(&mut self, pointer: SnapshotPointer, count: usize) {
         self.overdue = false;
-        self.snapshots.add(pointer.position.zxid, now_ms);
-        let for_history = self.snapshots.count_for_history(self.log_start(), now_ms);
-        self.retain(count.max(for_history));
+        self.snapshots.add(pointer.position.zxid);
+        self.retain(count);
     }
 
     /// Keeps the newest `count` snapshots, and the one that a learner is fetching while the log

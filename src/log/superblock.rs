@@ -71,7 +71,7 @@ impl AckWatermark {
 }
 
 /// Maximum number of watermarks in the superblock.
-pub const SEEN_MAX: usize = 12;
+pub(crate) const SEEN_MAX: usize = 12;
 const SEEN_BYTES: usize = 26;
 const SEEN_AT: usize = 196;
 const _: () = assert!(SEEN_AT + SEEN_MAX * SEEN_BYTES <= SECTOR_BYTES);
@@ -292,7 +292,7 @@ impl Superblock {
     }
 
     /// Returns a copy with a different promise.
-    pub fn promising(self, promise: EpochPromise) -> Superblock {
+    pub(crate) fn promising(self, promise: EpochPromise) -> Superblock {
         let EpochPromise {
             epoch,
             to,

@@ -49,12 +49,12 @@ pub use falconer_config::placement::ThreadPlacement;
 pub use lifecycle::StartError;
 pub use os::machine::Machine;
 pub use os::sys::{
-    ResourceLimit, Waker, die_with_parent, hash_seed, locked_memory, open_files, raise_open_files,
-    send_signal, use_small_pages,
+    Waker, die_with_parent, hash_seed, locked_memory, raise_open_files, send_signal,
+    use_small_pages,
 };
 pub use os::topology::CpuTopology;
 pub use peer::{driver as peers, links};
-pub use probe::{EPOLL_COST, ProbeError, probe};
+pub use probe::{EPOLL_COST, probe};
 pub use start::{Endpoints, ServeOptions, serve};
 pub use {
     lifecycle::restart_with, os::sys::is_open_elsewhere, preload::PreparedData,

@@ -289,13 +289,13 @@ impl ResourcePlan {
 
     /// Returns the limit on partial requests, queued requests and responses, and watches together.
     /// Clients reach it only while the tree is small.
-    pub fn client_bytes(&self) -> u64 {
+    pub(crate) fn client_bytes(&self) -> u64 {
         self.client_bytes
     }
 
     /// Returns the limit on the old and the new tree together while one replaces the other, which
     /// may use all free memory.
-    pub fn peak_bytes(&self) -> u64 {
+    pub(crate) fn peak_bytes(&self) -> u64 {
         self.memory_bytes
             .saturating_sub(self.own_bytes)
             .max(self.tree_bytes)

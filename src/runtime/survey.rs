@@ -325,7 +325,7 @@ pub(crate) fn in_parallel<I: Send, T: Send>(
 }
 
 /// Returns the client address of member `id`. `port` is assumed if the member lists none.
-pub fn listed_address(membership: &str, id: u16, port: u16) -> Option<String> {
+pub(crate) fn listed_address(membership: &str, id: u16, port: u16) -> Option<String> {
     membership::servers(membership)
         .iter()
         .find(|server| server.id == id)

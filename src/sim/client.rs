@@ -42,7 +42,7 @@ pub struct SimClientStats {
 }
 
 impl SimClientStats {
-    pub fn add(&mut self, other: &SimClientStats) {
+    pub(crate) fn add(&mut self, other: &SimClientStats) {
         self.replies += other.replies;
         self.writes_acknowledged += other.writes_acknowledged;
         self.reads_checked += other.reads_checked;
@@ -105,7 +105,7 @@ struct ClientWatches {
 }
 
 /// A simulated client.
-pub struct SimClient {
+pub(crate) struct SimClient {
     /// Bytes for the server, in order; the world takes them from the front.
     pub outgoing: Vec<u8>,
     pub tally: SimClientStats,
@@ -167,7 +167,7 @@ pub struct SimClient {
 
 impl SimClient {
     /// Creates a client with a random behaviour and workload. `id` must be unique.
-    pub fn new(
+    pub(crate) fn new(
         id: u64,
         focus: WorkloadFocus,
         linearizable_reads: bool,
@@ -220,41 +220,37 @@ impl SimClient {
     }
 
     /// Makes this client an operator, which mostly reconfigures the ensemble.
-    pub fn operate(&mut self) {
+    pub(crate) fn operate(&mut self) {
         self.swarm = RequestMix::of_operator(self.swarm.servers);
         self.recipe = None;
         self.credentials.push(SUPER.to_vec());
     }
 
     /// Disables all misbehaviour.
-    pub fn behave(&mut self) {
+    pub(crate) fn behave(&mut self) {
         self.faults = ClientFaults::default();
         self.silent_until_ms = 0;
         self.deaf_until_ms = 0;
         self.next_connect_ms = 0;
     }
 
-    pub fn is_connected(&self) -> bool {
-        self.link.is_some()
-    }
-
     /// Returns the checker's id of the current connection.
-    pub fn link(&self) -> Option<CheckedConnId> {
+    pub(crate) fn link(&self) -> Option<CheckedConnId> {
         self.link
     }
 
     /// Whether the client is disconnected and ready to connect.
-    pub fn wants_connection(&self, now_ms: u64) -> bool {
+    pub(crate) fn wants_connection(&self, now_ms: u64) -> bool {
         self.link.is_none() && now_ms >= self.next_connect_ms
     }
 
     /// Whether the client is reading. If not, bytes wait in the network.
-    pub fn reads(&self, now_ms: u64) -> bool {
+    pub(crate) fn reads(&self, now_ms: u64) -> bool {
         now_ms >= self.deaf_until_ms
     }
 
     /// Whether the read timeout has expired, in which case the world closes the connection.
-    pub fn gives_up(&self, now_ms: u64) -> bool {
+    pub(crate) fn gives_up(&self, now_ms: u64) -> bool {
         self.link.is_some()
             && self.reads(now_ms)
             && now_ms > self.last_received_ms + self.timeout_ms * 2 / 3
@@ -287,7 +283,7 @@ impl SimClient {
     }
 
     /// Describes the client's state for a violation report.
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let SimClient {
             session,
             attached,
@@ -308,12 +304,12 @@ impl SimClient {
     }
 
     /// Whether no request is in flight.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.waiting == 0
     }
 
     /// Sends the handshake on a new connection. Returns the checker's id for it.
-    pub fn connect(&mut self, checker: &mut ClientChecker, now_ms: u64) -> CheckedConnId {
+    pub(crate) fn connect(&mut self, checker: &mut ClientChecker, now_ms: u64) -> CheckedConnId {
         assert!(self.link.is_none(), "one connection at a time");
         if self.faults.stays_away && self.rng.chance(20) {
             self.forget_session(checker);
@@ -385,7 +381,7 @@ impl SimClient {
     }
 
     /// Handles a lost connection and abandons the requests in flight.
-    pub fn disconnected(&mut self, checker: &mut ClientChecker, now_ms: u64) {
+    pub(crate) fn disconnected(&mut self, checker: &mut ClientChecker, now_ms: u64) {
         if let Some(link) = self.link.take() {
             checker.broken(link);
         }
@@ -414,7 +410,7 @@ impl SimClient {
     }
 
     /// Sends one random request, if the client's state allows it.
-    pub fn act(&mut self, rng: &mut SimRng, checker: &mut ClientChecker, now_ms: u64) {
+    pub(crate) fn act(&mut self, rng: &mut SimRng, checker: &mut ClientChecker, now_ms: u64) {
         if !self.attached
             || self.closing
             || self.waiting >= WAITING_MAX
@@ -558,7 +554,7 @@ impl SimClient {
     }
 
     /// Sends a ping if one is due, and the rest of a partial frame.
-    pub fn tick(&mut self, checker: &mut ClientChecker, now_ms: u64) {
+    pub(crate) fn tick(&mut self, checker: &mut ClientChecker, now_ms: u64) {
         if !self.attached || now_ms < self.silent_until_ms {
             return;
         }
@@ -611,7 +607,7 @@ impl SimClient {
     }
 
     /// Handles bytes from the server.
-    pub fn receive(&mut self, bytes: &[u8], checker: &mut ClientChecker, now_ms: u64) {
+    pub(crate) fn receive(&mut self, bytes: &[u8], checker: &mut ClientChecker, now_ms: u64) {
         if self.link.is_none() {
             return;
         }

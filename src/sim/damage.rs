@@ -30,7 +30,7 @@ fn used_blocks(disk: &SimDisk) -> Vec<(String, u64)> {
 }
 
 /// Deletes a log file. Returns false if there is none.
-pub fn lose_log(disk: &SimDisk, pick: u32) -> bool {
+pub(crate) fn lose_log(disk: &SimDisk, pick: u32) -> bool {
     let names: Vec<String> = disk
         .list()
         .unwrap_or_default()
@@ -43,12 +43,12 @@ pub fn lose_log(disk: &SimDisk, pick: u32) -> bool {
 }
 
 /// Flips a few bits of one block. Returns false if the disk is empty.
-pub fn rot(disk: &SimDisk, pick: u32) -> bool {
+pub(crate) fn rot(disk: &SimDisk, pick: u32) -> bool {
     rot_one_of(disk, &used_blocks(disk), pick)
 }
 
 /// Like [`rot`], in the newest snapshot. Returns false if there is none.
-pub fn rot_snapshot(disk: &SimDisk, pick: u32) -> bool {
+pub(crate) fn rot_snapshot(disk: &SimDisk, pick: u32) -> bool {
     let snapshots: Vec<_> = used_blocks(disk)
         .into_iter()
         .filter(|(name, _)| zxid_of(name).is_some())
@@ -80,7 +80,7 @@ fn rot_one_of(disk: &SimDisk, blocks: &[(String, u64)], pick: u32) -> bool {
 /// was written after the target, because a later write to the target would have overwritten it. A
 /// block without a header does not say where it belongs, so it is not taken from the last batch:
 /// that would look like a torn write.
-pub fn misdirect(disk: &SimDisk, pick: u32) -> bool {
+pub(crate) fn misdirect(disk: &SimDisk, pick: u32) -> bool {
     let mut rng = SimRng::new(u64::from(pick));
     let blocks: Vec<_> = used_blocks(disk)
         .into_iter()

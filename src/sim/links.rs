@@ -21,7 +21,7 @@ struct SimPeerLink {
 
 /// The peer links of one server and their pending events.
 #[derive(Default)]
-pub struct SimPeerLinks {
+pub(crate) struct SimPeerLinks {
     links: BTreeMap<u16, SimPeerLink>,
     events: VecDeque<PeerEvent>,
     /// Peers whose `Down` event was delivered in this loop iteration.
@@ -35,7 +35,7 @@ pub struct SimPeerLinks {
 
 impl SimPeerLinks {
     /// Adds a connection to `peer`, replacing any existing one.
-    pub fn up(&mut self, peer: u16, version: u16, generation: u64) {
+    pub(crate) fn up(&mut self, peer: u16, version: u16, generation: u64) {
         self.end(peer);
         self.links.insert(
             peer,
@@ -59,14 +59,14 @@ impl SimPeerLinks {
     }
 
     /// Reports that this generation of the connection to `peer` is closed.
-    pub fn down(&mut self, peer: u16, generation: u64) {
+    pub(crate) fn down(&mut self, peer: u16, generation: u64) {
         if self.know(peer, generation) {
             self.end(peer);
         }
     }
 
     /// Closes the connection and drops its undelivered events.
-    pub fn close(&mut self, peer: u16) {
+    pub(crate) fn close(&mut self, peer: u16) {
         self.events.retain(
             |events| !matches!(events, PeerEvent::Message { peer: from, .. } if *from == peer),
         );
@@ -99,14 +99,14 @@ impl SimPeerLinks {
     }
 
     /// Whether `generation` is the server's current connection to `peer`.
-    pub fn know(&self, peer: u16, generation: u64) -> bool {
+    pub(crate) fn know(&self, peer: u16, generation: u64) -> bool {
         self.links
             .get(&peer)
             .is_some_and(|link| link.generation == generation)
     }
 
     /// Handles bytes received from `peer`.
-    pub fn receive(&mut self, peer: u16, bytes: &[u8]) {
+    pub(crate) fn receive(&mut self, peer: u16, bytes: &[u8]) {
         let link = self.links.get_mut(&peer).expect("the link is registered");
         link.partial.extend_from_slice(bytes);
         while let Some(len) = frame_len(&link.partial).expect("servers send frames") {
@@ -141,7 +141,7 @@ impl SimPeerLinks {
     }
 
     /// Returns the generation of the connection on which messages for `peer` are sent.
-    pub fn current(&self, peer: u16) -> Option<u64> {
+    pub(crate) fn current(&self, peer: u16) -> Option<u64> {
         self.links
             .get(&peer)
             .filter(|link| link.announced)
@@ -167,7 +167,7 @@ impl SimPeerLinks {
 
     /// Returns the next event. An `Up` that follows a `Down` of the same peer waits for the next
     /// loop iteration.
-    pub fn next_news(&mut self) -> Option<PeerEvent> {
+    pub(crate) fn next_news(&mut self) -> Option<PeerEvent> {
         let went_down = &self.went_down;
         let events = self.events.pop_front_if(
             |events| !matches!(events, PeerEvent::Up { peer, .. } if went_down.contains(peer)),
@@ -190,12 +190,12 @@ impl SimPeerLinks {
         Some(events)
     }
 
-    pub fn end_turn(&mut self) {
+    pub(crate) fn end_turn(&mut self) {
         self.went_down.clear();
     }
 
     /// Whether any event is pending.
-    pub fn has_pending(&self) -> bool {
+    pub(crate) fn has_pending(&self) -> bool {
         !self.events.is_empty()
     }
 }

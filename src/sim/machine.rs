@@ -12,7 +12,7 @@ const WALL_MS: i64 = 1_700_000_000_000;
 
 /// The clocks of a machine, with a random offset and drift. Only the wall clock can jump.
 #[derive(Clone, Copy, Debug)]
-pub struct MachineClock {
+pub(crate) struct MachineClock {
     started_ms: u64,
     /// Clock drift, in ppm.
     ppm: i64,
@@ -35,12 +35,12 @@ impl MachineClock {
     }
 
     /// Returns the monotonic clock's value at simulated time `now_us`.
-    pub fn now_ms(&self, now_us: u64) -> u64 {
+    pub(crate) fn now_ms(&self, now_us: u64) -> u64 {
         let ran_us = now_us as i64 + now_us as i64 * self.ppm / 1_000_000;
         self.started_ms + ran_us as u64 / 1000
     }
 
-    pub fn read(&self, now_us: u64) -> ClockReading {
+    pub(crate) fn read(&self, now_us: u64) -> ClockReading {
         let ms = self.now_ms(now_us);
         ClockReading {
             ms,
@@ -49,13 +49,13 @@ impl MachineClock {
         }
     }
 
-    pub fn step(&mut self, by_ms: i64) {
+    pub(crate) fn step(&mut self, by_ms: i64) {
         self.wall_ms += by_ms;
     }
 }
 
 /// The state of one machine, which outlives its server process.
-pub struct SimMachine {
+pub(crate) struct SimMachine {
     pub disk: Rc<SimDisk>,
     pub clock: MachineClock,
     pub process: Option<SimProcess>,
@@ -98,7 +98,7 @@ pub struct SimMachine {
 }
 
 impl SimMachine {
-    pub fn new(disk: SimDisk, drift_ppm: u32, rng: &mut SimRng) -> SimMachine {
+    pub(crate) fn new(disk: SimDisk, drift_ppm: u32, rng: &mut SimRng) -> SimMachine {
         SimMachine {
             disk: Rc::new(disk),
             clock: MachineClock::roll(drift_ppm, rng),

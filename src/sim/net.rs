@@ -50,7 +50,7 @@ fn is_heartbeat(message: &EncodedPeerMessage) -> bool {
 
 /// Connections between servers.
 #[derive(Default)]
-pub struct SimNetwork {
+pub(crate) struct SimNetwork {
     /// The generation of each open connection, keyed by the two server ids in ascending order.
     up: BTreeMap<(u16, u16), u64>,
     pipes: BTreeMap<(u16, u16), SimPipe>,
@@ -69,12 +69,12 @@ fn pair(a: u16, b: u16) -> (u16, u16) {
 
 impl SimNetwork {
     /// The generation of the connection, if there is one.
-    pub fn generation(&self, a: u16, b: u16) -> Option<u64> {
+    pub(crate) fn generation(&self, a: u16, b: u16) -> Option<u64> {
         self.up.get(&pair(a, b)).copied()
     }
 
     /// Opens a connection and returns its generation.
-    pub fn connect(&mut self, a: u16, b: u16) -> u64 {
+    pub(crate) fn connect(&mut self, a: u16, b: u16) -> u64 {
         self.next_generation += 1;
         self.pipes.insert((a, b), SimPipe::default());
         self.pipes.insert((b, a), SimPipe::default());
@@ -83,28 +83,28 @@ impl SimNetwork {
     }
 
     /// Breaks the connection and drops the bytes in flight.
-    pub fn disconnect(&mut self, a: u16, b: u16) -> Option<u64> {
+    pub(crate) fn disconnect(&mut self, a: u16, b: u16) -> Option<u64> {
         self.pipes.remove(&(a, b));
         self.pipes.remove(&(b, a));
         self.up.remove(&pair(a, b))
     }
 
     /// Returns the earliest time at which bytes sent now can get through.
-    pub fn open_us(&self, from: u16, to: u16, now_us: u64) -> u64 {
+    pub(crate) fn open_us(&self, from: u16, to: u16, now_us: u64) -> u64 {
         self.cuts.get(&(from, to)).copied().unwrap_or(0).max(now_us)
     }
 
-    pub fn cut(&mut self, from: u16, to: u16, until_us: u64) {
+    pub(crate) fn cut(&mut self, from: u16, to: u16, until_us: u64) {
         let until = self.cuts.entry((from, to)).or_default();
         *until = (*until).max(until_us);
     }
 
-    pub fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         self.cuts.clear();
     }
 
     /// Sends bytes and returns their arrival time, or `None` if there is no connection.
-    pub fn send(
+    pub(crate) fn send(
         &mut self,
         from: u16,
         to: u16,
@@ -221,7 +221,7 @@ impl SimNetwork {
     }
 
     /// Takes the bytes that have arrived by `now_us`.
-    pub fn arrived(&mut self, from: u16, to: u16, now_us: u64) -> Vec<u8> {
+    pub(crate) fn arrived(&mut self, from: u16, to: u16, now_us: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
         let Some(pipe) = self.pipes.get_mut(&(from, to)) else {
             return bytes;

@@ -669,7 +669,7 @@ impl RunPlan {
 
 impl Fault {
     /// Whether this fault permanently corrupts or replaces a disk.
-    pub fn damages(&self) -> bool {
+    pub(crate) fn damages(&self) -> bool {
         use Fault::{
             LoseLog, Misdirect, PutBack, Replace, RestoreVolumes, RollBack, Rot, RotSnapshot, Wipe,
         };

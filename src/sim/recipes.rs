@@ -112,7 +112,7 @@ fn names(record: &[u8]) -> Vec<String> {
 }
 
 impl Recipe {
-    pub fn roll(client: u64, rng: &mut SimRng) -> Recipe {
+    pub(crate) fn roll(client: u64, rng: &mut SimRng) -> Recipe {
         let kind = match rng.below(6) {
             0 | 1 => RecipeKind::Lock {
                 path: "/lock",
@@ -320,7 +320,7 @@ impl Recipe {
     }
 
     /// Handles the end of the session, which releases its lock.
-    pub fn session_lost(&mut self, recipes: &mut Recipes) {
+    pub(crate) fn session_lost(&mut self, recipes: &mut Recipes) {
         self.unknown(recipes);
         recipes.leaves(self.under(), self.client);
         self.step = RecipeStep::Prepare;
@@ -391,12 +391,12 @@ impl Recipes {
     }
 
     /// Returns the numbers of lock acquisitions, items taken and increments.
-    pub fn stats(&self) -> (u64, u64, u64) {
+    pub(crate) fn stats(&self) -> (u64, u64, u64) {
         (self.held, self.taken.len() as u64, self.added)
     }
 
     /// Asserts at the end of a run that no item or increment is lost or duplicated (X2, X3).
-    pub fn finish(&self, model: &Model) {
+    pub(crate) fn finish(&self, model: &Model) {
         let left: BTreeSet<String> = model
             .children(QUEUE)
             .map(|name| format!("{QUEUE}/{name}"))

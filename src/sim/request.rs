@@ -9,7 +9,7 @@ use falconer_wire::request::opcode;
 use falconer_wire::zxid::Zxid;
 
 /// Node data; `None` is a null buffer.
-pub type SimNodeData = Option<Vec<u8>>;
+pub(crate) type SimNodeData = Option<Vec<u8>>;
 
 /// The lists of a setWatches2.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -37,7 +37,7 @@ impl ReconfigSpec {
     pub(crate) const MALFORMED: u16 = 200;
 
     /// Returns the `server.N` line of a simulated server.
-    pub fn line(server: u16, observer: bool) -> String {
+    pub(crate) fn line(server: u16, observer: bool) -> String {
         let host = if server == ReconfigSpec::MALFORMED {
             "[[s2]]".to_owned()
         } else {
@@ -172,7 +172,7 @@ pub enum SimRequest {
 }
 
 impl SimRequest {
-    pub fn opcode(&self) -> i32 {
+    pub(crate) fn opcode(&self) -> i32 {
         match self {
             SimRequest::Create { op, .. } => *op,
             SimRequest::Delete { .. } => opcode::DELETE,
@@ -206,7 +206,7 @@ impl SimRequest {
     }
 
     /// Whether the request produces a transaction.
-    pub fn is_write(&self) -> bool {
+    pub(crate) fn is_write(&self) -> bool {
         matches!(
             self,
             SimRequest::Create { .. }
@@ -223,12 +223,12 @@ impl SimRequest {
     }
 
     /// Whether the request goes through the sequencer.
-    pub fn is_ordered(&self) -> bool {
+    pub(crate) fn is_ordered(&self) -> bool {
         self.is_write() || matches!(self, SimRequest::Sync { .. } | SimRequest::Lead { .. })
     }
 
     /// Whether the request creates an ephemeral node.
-    pub fn makes_ephemeral(&self) -> bool {
+    pub(crate) fn makes_ephemeral(&self) -> bool {
         match self {
             SimRequest::Create { op, mode, .. } => {
                 mode.is_ephemeral() && *op != opcode::CREATE_CONTAINER
@@ -240,7 +240,7 @@ impl SimRequest {
 
     /// Whether a server with a full disk may reject the request. Requests that free space are
     /// always accepted.
-    pub fn may_grow(&self) -> bool {
+    pub(crate) fn may_grow(&self) -> bool {
         let shrinks = matches!(
             self,
             SimRequest::Delete { .. }
@@ -252,7 +252,7 @@ impl SimRequest {
     }
 
     /// Appends the whole frame: length, xid, opcode, record.
-    pub fn encode_frame(&self, xid: i32, out: &mut Vec<u8>) {
+    pub(crate) fn encode_frame(&self, xid: i32, out: &mut Vec<u8>) {
         let mark = out.len();
         write_i32(out, 0);
         write_i32(out, xid);
@@ -367,7 +367,7 @@ impl SimRequest {
 }
 
 /// Appends the header that precedes each operation and each result of a multi.
-pub fn write_multi_header(out: &mut Vec<u8>, kind: i32, done: bool, err: i32) {
+pub(crate) fn write_multi_header(out: &mut Vec<u8>, kind: i32, done: bool, err: i32) {
     write_i32(out, kind);
     write_bool(out, done);
     write_i32(out, err);

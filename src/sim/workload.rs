@@ -17,7 +17,7 @@ use std::cell::Cell;
 
 /// Classes of requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RequestClass {
+pub(crate) enum RequestClass {
     Create,
     Ephemeral,
     Sequential,
@@ -114,7 +114,7 @@ const ODD_PATHS: [&str; 13] = [
 
 /// The request mix of one client.
 #[derive(Clone, Debug)]
-pub struct RequestMix {
+pub(crate) struct RequestMix {
     weights: [u32; CLASSES.len()],
     /// Percentage of requests that use one of `ODD_PATHS`.
     odd_percent: usize,
@@ -130,7 +130,7 @@ pub struct RequestMix {
 impl RequestMix {
     /// Draws a request mix. Each class is disabled in a quarter of the mixes and five times as
     /// frequent in an eighth.
-    pub fn roll(focus: WorkloadFocus, id: u64, rng: &mut SimRng) -> RequestMix {
+    pub(crate) fn roll(focus: WorkloadFocus, id: u64, rng: &mut SimRng) -> RequestMix {
         if focus == WorkloadFocus::Registers && id % 2 == 1 {
             return RequestMix::only(&[
                 RequestClass::Register,
@@ -171,7 +171,7 @@ impl RequestMix {
     }
 
     /// Returns a mix of `classes` with equal weights.
-    pub fn only(classes: &[RequestClass]) -> RequestMix {
+    pub(crate) fn only(classes: &[RequestClass]) -> RequestMix {
         RequestMix {
             weights: CLASSES.map(|(class, _)| u32::from(classes.contains(&class))),
             odd_percent: 0,
@@ -183,7 +183,7 @@ impl RequestMix {
     }
 
     /// Returns an operator's mix: reconfigurations, leadership transfers and config reads.
-    pub fn of_operator(servers: u16) -> RequestMix {
+    pub(crate) fn of_operator(servers: u16) -> RequestMix {
         let weight = |class| match class {
             RequestClass::Reconfig | RequestClass::Lead | RequestClass::Auth => 1,
             RequestClass::Get => 20,
@@ -223,7 +223,7 @@ impl RequestMix {
         }
     }
 
-    pub fn pick(&self, rng: &mut SimRng) -> RequestClass {
+    pub(crate) fn pick(&self, rng: &mut SimRng) -> RequestClass {
         if self.restores && rng.chance(40) {
             return RequestClass::Restore;
         }
@@ -242,7 +242,7 @@ impl RequestMix {
 
     /// Returns a random request of `class`, or `None` if the class is not a single request.
     /// `recent` holds paths that the client created.
-    pub fn ask(
+    pub(crate) fn ask(
         &self,
         class: RequestClass,
         rng: &mut SimRng,

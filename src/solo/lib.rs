@@ -424,7 +424,8 @@ impl SoloServer {
     }
 
     /// Suspends background work while `meanwhile` runs, then runs until idle.
-    pub fn without_background(&mut self, meanwhile: impl FnOnce(&mut SoloServer)) {
+    #[cfg(test)]
+    pub(crate) fn without_background(&mut self, meanwhile: impl FnOnce(&mut SoloServer)) {
         self.stalled = Some(Vec::new());
         meanwhile(self);
         for task in self.stalled.take().into_iter().flatten() {

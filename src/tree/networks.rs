@@ -122,7 +122,7 @@ impl AclNetworks {
             .any(|(perms, network)| perms & need != 0 && network.contains(address))
     }
 
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         size_of_val(&*self.0)
     }
 }

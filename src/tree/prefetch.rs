@@ -8,7 +8,7 @@ use super::ordered::HeapBTree;
 use super::path_index::{NODE_LINES, TOGETHER};
 use super::{ChangePath, TreeState, TreeView, path};
 use falconer_wire::request::scan::NodeWrite;
-use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
+use falconer_wire::txn::ArchivedChange;
 use smallvec::SmallVec;
 
 /// Trees with fewer nodes fit in a core's caches and are not prefetched.
@@ -82,7 +82,7 @@ impl TreeView {
 impl PathPrefetcher<'_> {
     /// Adds a path, which need not be valid.
     #[inline]
-    pub fn add(&mut self, path: &[u8]) {
+    pub(crate) fn add(&mut self, path: &[u8]) {
         self.add_key(self.view.root.nodes.key(path));
     }
 
@@ -242,46 +242,6 @@ impl TreeState {
             lists += usize::from(record.count > 0);
         }
         HeapBTree::prefetch(mem, &mut searches[..lists]);
-    }
-}
-
-/// The prefetcher of the library's API. It covers only the nodes of single changes.
-pub struct ChangePrefetcher<I> {
-    upcoming: I,
-    position: usize,
-}
-
-impl TreeState {
-    /// Returns a prefetcher for the transactions of one batch.
-    pub fn ahead<'t, I: Iterator<Item = &'t ArchivedTxn<'t>>>(
-        txns: I,
-    ) -> ChangePrefetcher<impl Iterator<Item = Option<&'t str>>> {
-        use ArchivedChange::{Create, Delete, SetData};
-        let upcoming = txns.map(|txn| match &txn.op {
-            ArchivedOp::Change(
-                Create { path, .. } | Delete { path, .. } | SetData { path, .. },
-            ) => Some(&**path),
-            _ => None,
-        });
-        ChangePrefetcher {
-            upcoming,
-            position: 0,
-        }
-    }
-}
-
-impl<'p, I: Iterator<Item = Option<&'p str>>> ChangePrefetcher<I> {
-    /// Call before applying each transaction.
-    pub fn step(&mut self, state: &TreeState) {
-        if self.position.is_multiple_of(TOGETHER) {
-            let mut prefetch = state.prefetch();
-            for path in self.upcoming.by_ref().take(TOGETHER).flatten() {
-                if let Some(prefetch) = &mut prefetch {
-                    prefetch.add(path.as_bytes());
-                }
-            }
-        }
-        self.position += 1;
     }
 }
 

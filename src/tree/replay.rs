@@ -67,7 +67,7 @@ impl TreeState {
 
     /// Applies a batch without results. The caller must then [settle](TreeState::settle) the state.
     /// If `defers_index` is set, it must also complete the index.
-    pub fn replay_unsettled(&mut self, batch: &Batch, defers_index: bool) {
+    pub(crate) fn replay_unsettled(&mut self, batch: &Batch, defers_index: bool) {
         if self.unindexed.entries.len() >= ENTRIES_MAX {
             self.complete_index();
         }

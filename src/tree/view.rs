@@ -398,7 +398,7 @@ impl<'a> NodeRef<'a> {
     }
 
     /// Returns the total data size of the node and its descendants.
-    pub fn subtree_bytes(&self) -> u64 {
+    pub(crate) fn subtree_bytes(&self) -> u64 {
         self.data_bytes() as u64 + self.totals_below().data_bytes
     }
 
@@ -427,12 +427,12 @@ impl<'a> NodeRef<'a> {
     }
 
     /// Returns the creation time in milliseconds since the Unix epoch.
-    pub fn ctime_ms(&self) -> i64 {
+    pub(crate) fn ctime_ms(&self) -> i64 {
         self.node.fields().ctime_ms
     }
 
     /// Returns the time of the last data change in milliseconds since the Unix epoch.
-    pub fn mtime_ms(&self) -> i64 {
+    pub(crate) fn mtime_ms(&self) -> i64 {
         self.node.fields().mtime_ms
     }
 

@@ -25,7 +25,7 @@ pub const LOCAL_HEADER_BYTES: usize = 64;
 /// Size of the batch header.
 pub const HEADER_BYTES: usize = 128;
 /// Offset of the first transaction.
-pub const BODY_START: usize = LOCAL_HEADER_BYTES + HEADER_BYTES;
+pub(crate) const BODY_START: usize = LOCAL_HEADER_BYTES + HEADER_BYTES;
 /// The place of [`BatchHeader::chain`] in the buffer.
 const CHAIN_FIELD: Range<usize> = LOCAL_HEADER_BYTES + 80..LOCAL_HEADER_BYTES + 96;
 /// The place of the salt in the buffer: see [`BatchBuilder::set_salt`].

@@ -254,12 +254,6 @@ pub enum FeedRequest<'a> {
 }
 
 impl<'a> FeedRequest<'a> {
-    /// Returns whether `op` is the opcode of a feed request.
-    #[inline]
-    pub fn has_opcode(op: i32) -> bool {
-        (opcode::FEED..=opcode::FEED_STOP).contains(&op)
-    }
-
     pub fn opcode(&self) -> i32 {
         match self {
             FeedRequest::Start(_) => opcode::FEED,

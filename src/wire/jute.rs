@@ -70,7 +70,7 @@ impl<'a> JuteReader<'a> {
 
     /// Reads a string. Invalid UTF-8 becomes U+FFFD, as in Java's `new String(bytes, UTF_8)`.
     #[inline(always)]
-    pub fn string(&mut self) -> Result<Option<Cow<'a, str>>, Malformed> {
+    pub(crate) fn string(&mut self) -> Result<Option<Cow<'a, str>>, Malformed> {
         Ok(self.buffer()?.map(|bytes| {
             text::of(bytes).map_or_else(|| String::from_utf8_lossy(bytes), Cow::Borrowed)
         }))

@@ -27,13 +27,6 @@ pub fn begin_reply(out: &mut Vec<u8>, xid: i32, zxid: Zxid, err: Code) -> usize 
     mark
 }
 
-/// Returns the result code of the first response in `frames`.
-pub fn error_of(frames: &[u8]) -> Option<Code> {
-    frames
-        .get(16..20)
-        .map(|err| Code(i32::from_be_bytes(err.try_into().expect("four bytes"))))
-}
-
 /// Appends a response without a record, for an error or an operation that returns nothing.
 pub fn reply(out: &mut Vec<u8>, xid: i32, zxid: Zxid, err: Code) {
     let mark = begin_reply(out, xid, zxid, err);

@@ -45,8 +45,6 @@ impl Origin {
     /// Sequence numbers wrap to 0 after this many requests. This is also the mask for the number in
     /// `sequence`.
     pub const REQUEST_NUMBERS: u32 = Origin::FOLLOWS_SUBMIT - 1;
-    /// An upper bound of `sequence` without [`Origin::BEHIND_READS`].
-    pub const NUMBERS: u32 = Origin::NO_REQUEST & !Origin::BEHIND_READS;
 
     /// Returns whether both requests arrived on the same connection.
     pub fn is_connection_of(&self, other: &Origin) -> bool {

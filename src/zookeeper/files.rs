@@ -55,7 +55,7 @@ impl ZkDataFiles {
     }
 
     /// Returns the logs that may contain transactions after `zxid`.
-    pub fn logs_after(&self, zxid: Zxid) -> &[LogName] {
+    pub(crate) fn logs_after(&self, zxid: Zxid) -> &[LogName] {
         let behind = self
             .logs
             .partition_point(|log| log.first <= zxid || log.first == zxid.next());

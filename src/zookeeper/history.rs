@@ -23,7 +23,7 @@ use std::mem::discriminant;
 const TXN_HEADER_BYTES: usize = 32;
 
 /// A callback that opens a file by name.
-pub type ZkFileOpener<'o> = dyn FnMut(&str) -> io::Result<Box<dyn Read>> + 'o;
+pub(crate) type ZkFileOpener<'o> = dyn FnMut(&str) -> io::Result<Box<dyn Read>> + 'o;
 
 /// The reason why a state cannot be rebuilt.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

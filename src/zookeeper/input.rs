@@ -38,7 +38,7 @@ impl<R: Read> ZkInput<R> {
     }
 
     /// Returns an error at the current offset.
-    pub fn damage(&self, what: &'static str) -> ZkReadError {
+    pub(crate) fn damage(&self, what: &'static str) -> ZkReadError {
         ZkReadError {
             offset: self.offset,
             fault: ZkReadErrorKind::Wrong(what),
@@ -58,12 +58,12 @@ impl<R: Read> ZkInput<R> {
     }
 
     /// Adds bytes returned by [`ZkInput::rest`] to the checksum and the offset.
-    pub fn pass(&mut self, bytes: &[u8]) {
+    pub(crate) fn pass(&mut self, bytes: &[u8]) {
         self.sum.write(bytes);
         self.offset += bytes.len() as u64;
     }
 
-    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], ZkReadError> {
+    pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], ZkReadError> {
         let mut bytes = [0; N];
         self.source
             .read_exact(&mut bytes)
@@ -131,7 +131,7 @@ impl<R: Read> ZkInput<R> {
     }
 
     /// Consumes the remaining input and returns whether it is all zeros.
-    pub fn only_zeros_left(&mut self) -> Result<bool, ZkReadError> {
+    pub(crate) fn only_zeros_left(&mut self) -> Result<bool, ZkReadError> {
         let mut piece = [0; 16 << 10];
         loop {
             match self.source.read(&mut piece) {

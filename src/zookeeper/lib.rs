@@ -45,12 +45,8 @@ pub use export::{ZkRequirements, snapshot_name, write_snapshot, write_streamed};
 pub use falconer_core::zk_password::password;
 pub use files::{VERSION_DIR, ZkDataFiles};
 pub use follower::ZkTreeLease;
-pub use follower::{
-    TakeoverBarrier, TakeoverMarker, ZkFollower, ZkLinkError, ZkLinkPhase, ZkTakeoverError,
-};
-pub use history::{
-    DigestStatus, ImportWarning, ZkFileOpener, ZkHistory, ZkLoadError, alone, last_zxid, load,
-};
+pub use follower::{TakeoverMarker, ZkFollower, ZkLinkError, ZkLinkPhase};
+pub use history::{DigestStatus, ImportWarning, ZkHistory, ZkLoadError, alone, last_zxid, load};
 pub use input::ZkInput;
 pub use packet::ZkLeaderPacket;
 pub use records::{TreeSummary, ZkTreeRecords};

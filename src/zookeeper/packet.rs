@@ -162,13 +162,13 @@ pub fn follower_info(server: i64, epoch: u32, out: &mut Vec<u8>) {
 
 /// Appends ACKEPOCH with the last zxid. The epoch is -1, so that this server does not count towards
 /// establishing the new one.
-pub fn ack_epoch(last: Zxid, out: &mut Vec<u8>) {
+pub(crate) fn ack_epoch(last: Zxid, out: &mut Vec<u8>) {
     write(kind::ACK_EPOCH, last, Some(&(-1i32).to_be_bytes()), out);
 }
 
 /// Appends an ACK for `zxid`. Nothing is on disk, but leaders do not rely on acknowledgements from
 /// non-voters.
-pub fn ack(zxid: Zxid, out: &mut Vec<u8>) {
+pub(crate) fn ack(zxid: Zxid, out: &mut Vec<u8>) {
     write(kind::ACK, zxid, None, out);
 }
 
@@ -271,7 +271,7 @@ impl ZkLearnerPacket {
 }
 
 /// Appends LEADERINFO, the leader's first packet.
-pub fn leader_info(epoch: u32, out: &mut Vec<u8>) {
+pub(crate) fn leader_info(epoch: u32, out: &mut Vec<u8>) {
     write(
         kind::LEADER_INFO,
         Zxid::begin(epoch),
@@ -281,18 +281,18 @@ pub fn leader_info(epoch: u32, out: &mut Vec<u8>) {
 }
 
 /// Appends SNAP, which announces the snapshot as of `zxid`.
-pub fn snap(zxid: Zxid, out: &mut Vec<u8>) {
+pub(crate) fn snap(zxid: Zxid, out: &mut Vec<u8>) {
     write(kind::SNAP, zxid, None, out);
 }
 
 /// Appends NEWLEADER, which ends synchronization. It carries no membership, so each server keeps
 /// its own.
-pub fn new_leader(epoch: u32, out: &mut Vec<u8>) {
+pub(crate) fn new_leader(epoch: u32, out: &mut Vec<u8>) {
     write(kind::NEW_LEADER, Zxid::begin(epoch), None, out);
 }
 
 /// Appends UPTODATE, which allows the receiver to serve clients.
-pub fn up_to_date(out: &mut Vec<u8>) {
+pub(crate) fn up_to_date(out: &mut Vec<u8>) {
     write(kind::UP_TO_DATE, Zxid::MAX, None, out);
 }
 
@@ -311,7 +311,7 @@ pub fn committed(zxid: Zxid, entry: &[u8], observes: bool, out: &mut Vec<u8>) {
 }
 
 /// Appends the response that says whether a client may resume its session.
-pub fn revalidated(session: i64, is_valid: bool, out: &mut Vec<u8>) {
+pub(crate) fn revalidated(session: i64, is_valid: bool, out: &mut Vec<u8>) {
     let mut data = session.to_be_bytes().to_vec();
     jute::write_bool(&mut data, is_valid);
     write(kind::REVALIDATE, Zxid::MAX, Some(&data), out);

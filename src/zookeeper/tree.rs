@@ -46,7 +46,7 @@ pub struct ZkPersistedStat {
 }
 
 impl ZkPersistedStat {
-    pub const BYTES: usize = 60;
+    pub(crate) const BYTES: usize = 60;
 
     /// Decodes the snapshot encoding.
     pub fn decode(bytes: &[u8; ZkPersistedStat::BYTES]) -> ZkPersistedStat {
@@ -231,7 +231,7 @@ impl ZkTree {
         })
     }
 
-    pub fn add_session(&mut self, id: i64, timeout_ms: i32) {
+    pub(crate) fn add_session(&mut self, id: i64, timeout_ms: i32) {
         self.sessions.insert(id, timeout_ms);
     }
 
@@ -260,7 +260,7 @@ impl ZkTree {
     }
 
     /// Deletes a node. The parent's pzxid is updated even if the node does not exist.
-    pub fn delete(&mut self, path: &str, zxid: Zxid) {
+    pub(crate) fn delete(&mut self, path: &str, zxid: Zxid) {
         if let Some(parent) = path::parent(path) {
             self.change(parent, |parent| {
                 parent.stat.pzxid = parent.stat.pzxid.max(zxid)
@@ -332,7 +332,7 @@ impl ZkTree {
 
     /// Deletes the ephemeral nodes whose session does not exist, as ZooKeeper does at startup.
     /// Returns their number.
-    pub fn delete_orphans(&mut self, zxid: Zxid) -> usize {
+    pub(crate) fn delete_orphans(&mut self, zxid: Zxid) -> usize {
         let gone: Vec<i64> = self
             .ephemerals
             .keys()

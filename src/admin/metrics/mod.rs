@@ -13,7 +13,7 @@ use std::borrow::Cow;
 use std::fmt::Write;
 
 /// Prefix of metrics that ZooKeeper does not have. In `mntr` it follows `zk_`.
-pub const OWN_PREFIX: &str = "falconer_";
+pub(crate) const OWN_PREFIX: &str = "falconer_";
 
 /// One metric value.
 pub struct Metric {
@@ -118,7 +118,7 @@ fn sums(latency: &Latency) -> [(&'static str, String); 5] {
 
 /// Formats a double as Java does, rounded to four decimals: at least one decimal digit, and no
 /// other trailing zeros.
-pub fn java_double(value: f64) -> String {
+pub(crate) fn java_double(value: f64) -> String {
     let rounded = format!("{value:.4}");
     let short = rounded.trim_end_matches('0');
     if short.ends_with('.') {

@@ -55,7 +55,7 @@ impl<'a> Certificate<'a> {
     }
 
     /// Returns the subject's last common name, which is the most specific one.
-    pub fn common_name(&self) -> Option<String> {
+    pub(crate) fn common_name(&self) -> Option<String> {
         self.parsed
             .subject
             .iter_common_name()
@@ -69,7 +69,7 @@ impl<'a> Certificate<'a> {
     }
 
     /// Returns the issuer, in the same format as the subject.
-    pub fn issuer_text(&self) -> Option<String> {
+    pub(crate) fn issuer_text(&self) -> Option<String> {
         name::text(DerReader(self.issuer).value()?.content)
     }
 
@@ -94,13 +94,13 @@ impl<'a> Certificate<'a> {
             .collect()
     }
 
-    pub fn is_valid_at(&self, unix_s: i64) -> bool {
+    pub(crate) fn is_valid_at(&self, unix_s: i64) -> bool {
         (self.valid.0..=self.valid.1).contains(&unix_s)
     }
 
     /// Returns the reason, if any, why clients would reject this certificate from a server. Checks
     /// only validity period and usage.
-    pub fn server_use_problem(&self, unix_s: i64) -> Option<&'static str> {
+    pub(crate) fn server_use_problem(&self, unix_s: i64) -> Option<&'static str> {
         if unix_s < self.valid.0 {
             Some("is not valid yet")
         } else if unix_s > self.valid.1 {

@@ -6,23 +6,19 @@ use x509_parser::asn1_rs::{FromBer, Header};
 
 /// The ASN.1 tags that certificates and key stores use.
 pub mod tag {
-    pub const BOOLEAN: u8 = 0x01;
-    pub const INTEGER: u8 = 0x02;
-    pub const BIT_STRING: u8 = 0x03;
-    pub const OCTET_STRING: u8 = 0x04;
-    pub const OID: u8 = 0x06;
-    pub const UTF8_STRING: u8 = 0x0c;
-    pub const PRINTABLE_STRING: u8 = 0x13;
-    pub const TELETEX_STRING: u8 = 0x14;
-    pub const IA5_STRING: u8 = 0x16;
-    pub const UTC_TIME: u8 = 0x17;
-    pub const GENERALIZED_TIME: u8 = 0x18;
-    pub const GENERAL_STRING: u8 = 0x1b;
-    pub const BMP_STRING: u8 = 0x1e;
-    pub const SEQUENCE: u8 = 0x30;
-    pub const SET: u8 = 0x31;
+    pub(crate) const INTEGER: u8 = 0x02;
+    pub(crate) const OCTET_STRING: u8 = 0x04;
+    pub(crate) const OID: u8 = 0x06;
+    pub(crate) const UTF8_STRING: u8 = 0x0c;
+    pub(crate) const PRINTABLE_STRING: u8 = 0x13;
+    pub(crate) const TELETEX_STRING: u8 = 0x14;
+    pub(crate) const IA5_STRING: u8 = 0x16;
+    pub(crate) const GENERAL_STRING: u8 = 0x1b;
+    pub(crate) const BMP_STRING: u8 = 0x1e;
+    pub(crate) const SEQUENCE: u8 = 0x30;
+    pub(crate) const SET: u8 = 0x31;
     /// Returns the constructed context-specific tag `[number]`.
-    pub const fn context(number: u8) -> u8 {
+    pub(crate) const fn context(number: u8) -> u8 {
         0xa0 | number
     }
 }
@@ -41,7 +37,7 @@ pub(super) fn encode(tag: u8, content: &[u8]) -> Option<Vec<u8>> {
 
 /// A DER value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DerValue<'a> {
+pub(crate) struct DerValue<'a> {
     pub tag: u8,
     pub content: &'a [u8],
     /// The full encoding, including tag and length.
@@ -50,7 +46,7 @@ pub struct DerValue<'a> {
 
 impl<'a> DerValue<'a> {
     /// Returns a reader over the nested values.
-    pub fn inside(&self) -> DerReader<'a> {
+    pub(crate) fn inside(&self) -> DerReader<'a> {
         DerReader(self.content)
     }
 }
@@ -61,7 +57,7 @@ pub struct DerReader<'a>(pub &'a [u8]);
 
 impl<'a> DerReader<'a> {
     /// Reads the next value. Returns `None` at the end or if the encoding is malformed.
-    pub fn value(&mut self) -> Option<DerValue<'a>> {
+    pub(crate) fn value(&mut self) -> Option<DerValue<'a>> {
         let (after, header) = Header::from_ber(self.0).ok()?;
         // Tag numbers of 31 and above do not fit in one byte, and certificates do not use them.
         let &[tag] = header.raw_tag()? else {
@@ -78,7 +74,7 @@ impl<'a> DerReader<'a> {
     }
 
     /// Reads the next value if it has this tag.
-    pub fn take(&mut self, tag: u8) -> Option<DerValue<'a>> {
+    pub(crate) fn take(&mut self, tag: u8) -> Option<DerValue<'a>> {
         let mut ahead = *self;
         let value = ahead.value().filter(|value| value.tag == tag)?;
         *self = ahead;
@@ -86,18 +82,11 @@ impl<'a> DerReader<'a> {
     }
 
     /// Reads the next value if it has this tag, and returns a reader over its content.
-    pub fn open(&mut self, tag: u8) -> Option<DerReader<'a>> {
+    pub(crate) fn open(&mut self, tag: u8) -> Option<DerReader<'a>> {
         self.take(tag).map(|value| value.inside())
     }
 
-    /// Reads an INTEGER that fits in a `u32`.
-    pub fn number(&mut self) -> Option<u32> {
-        u32::from_ber(self.take(tag::INTEGER)?.whole)
-            .ok()
-            .map(|(_, number)| number)
-    }
-
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
@@ -110,7 +99,8 @@ mod tests {
     fn values_are_delimited_by_their_lengths() {
         let mut reader = DerReader(&[0x30, 3, 2, 1, 5, 4, 0x81, 1, 9]);
         let mut inside = reader.open(tag::SEQUENCE).unwrap();
-        assert_eq!((inside.number(), inside.is_empty()), (Some(5), true));
+        assert_eq!(inside.take(tag::INTEGER).unwrap().content, [5]);
+        assert!(inside.is_empty());
         assert_eq!(reader.take(tag::OID), None);
         assert_eq!(reader.take(tag::OCTET_STRING).unwrap().content, [9]);
         assert_eq!(reader.value(), None);
@@ -128,11 +118,5 @@ mod tests {
         ] {
             assert_eq!(DerReader(bytes).value(), None, "{bytes:x?}");
         }
-        assert_eq!(DerReader(&[2, 1, 0x80]).number(), None);
-        assert_eq!(
-            DerReader(&[2, 5, 0, 255, 255, 255, 255]).number(),
-            Some(u32::MAX)
-        );
-        assert_eq!(DerReader(&[2, 5, 1, 255, 255, 255, 255]).number(), None);
     }
 }

@@ -179,7 +179,7 @@ fn check_order(
 }
 
 impl HistoryCommand {
-    pub fn run(&self) -> Result<(), CliError> {
+    pub(crate) fn run(&self) -> Result<(), CliError> {
         let HistorySource {
             archive,
             root,
@@ -380,7 +380,7 @@ fn below<'v>(view: &'v TreeView, root: &str, mut each: impl FnMut(NodeRef<'v>)) 
 }
 
 impl Diff {
-    pub fn run(&self) -> Result<(), CliError> {
+    pub(crate) fn run(&self) -> Result<(), CliError> {
         let source = self
             .past
             .open(&self.path, &[Some(self.since), self.until])?;

@@ -49,7 +49,7 @@ pub struct Inspect {
 }
 
 impl Inspect {
-    pub fn run(&self) -> Result<(), CliError> {
+    pub(crate) fn run(&self) -> Result<(), CliError> {
         let mut to = ChangePrinter::new(self.json, self.full);
         each(&self.files, |file| {
             if self.files.len() > 1 && !self.json && self.after.is_none() {

@@ -64,7 +64,7 @@ pub enum BackupCommand {
 }
 
 /// Runs a backup command and returns its exit code.
-pub fn run(command: &BackupCommand) -> Exit {
+pub(crate) fn run(command: &BackupCommand) -> Exit {
     let done = match command {
         BackupCommand::Backup(backup) => backup.run(),
         BackupCommand::Verify(verify) => verify.run(),

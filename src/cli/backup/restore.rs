@@ -101,7 +101,7 @@ fn parse_before(text: &str) -> Result<Zxid, String> {
 }
 
 impl Restore {
-    pub fn run(&self) -> Result<(), CliError> {
+    pub(crate) fn run(&self) -> Result<(), CliError> {
         let started_ms = now_ms();
         if self.config.is_none()
             && self.data_dir.is_none()

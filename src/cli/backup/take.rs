@@ -52,7 +52,7 @@ pub struct Backup {
 }
 
 impl Backup {
-    pub fn run(&self) -> Result<(), CliError> {
+    pub(crate) fn run(&self) -> Result<(), CliError> {
         let open = || {
             self.server.open(
                 &self.typed,

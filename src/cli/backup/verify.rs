@@ -27,7 +27,7 @@ pub struct Verify {
 }
 
 impl Verify {
-    pub fn run(&self) -> Result<(), CliError> {
+    pub(crate) fn run(&self) -> Result<(), CliError> {
         let mut out = CommandOutput::new(self.format.json, false);
         out.ignore_closed_pipe();
         if self.backup.is_file() {

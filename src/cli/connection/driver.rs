@@ -32,8 +32,6 @@ pub(super) struct SessionDriver {
     /// Prefix of every path; empty or starting with `/`.
     pub chroot: String,
     pub request_timeout: Duration,
-    /// Time 0 of the session's clock.
-    pub epoch: Instant,
     pub messages: Sender<ReaderMessage>,
     state: Mutex<DriverState>,
 }
@@ -117,7 +115,6 @@ impl SessionDriver {
             dialer,
             chroot: chroot.into(),
             request_timeout,
-            epoch: Instant::now(),
             messages,
             state,
         });

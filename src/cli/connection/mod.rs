@@ -7,7 +7,7 @@
 mod driver;
 mod options;
 
-pub use falconer_client::{ConsumerError, FeedConsumer, FeedOptions};
+pub(crate) use falconer_client::{ConsumerError, FeedConsumer, FeedOptions};
 pub(crate) use options::ConnectOptions;
 
 use crate::access::ClientSettings;
@@ -41,7 +41,7 @@ const FRAME_BYTES_MIN: usize = 1024;
 
 /// An asynchronous session event.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum SessionEvent {
+pub(crate) enum SessionEvent {
     /// A watch fired; `kind` is a constant from `wire::record::event`.
     Watch { kind: i32, path: String },
     /// The connection was lost. The reader thread tries to resume the session until it times out.
@@ -55,7 +55,7 @@ pub enum SessionEvent {
 }
 
 /// A reply that owns its body.
-pub struct OwnedReply {
+pub(crate) struct OwnedReply {
     to: PendingRequest,
     err: Code,
     body: Vec<u8>,
@@ -63,7 +63,7 @@ pub struct OwnedReply {
 
 impl OwnedReply {
     /// Borrows the reply for decoding.
-    pub fn reply(&self) -> ClientReply<'_> {
+    pub(crate) fn reply(&self) -> ClientReply<'_> {
         ClientReply {
             to: self.to,
             zxid: 0,
@@ -73,7 +73,7 @@ impl OwnedReply {
     }
 
     /// Decodes the response record.
-    pub fn response(&self) -> Result<Response<'_>, CliError> {
+    pub(crate) fn response(&self) -> Result<Response<'_>, CliError> {
         Ok(Response::decode(
             self.to.opcode,
             &mut falconer_wire::jute::JuteReader::new(&self.body),
@@ -98,7 +98,7 @@ impl OwnedReply {
     }
 
     /// Converts an error code into an error that names `path`.
-    pub fn checked(self, path: &str) -> Result<OwnedReply, CliError> {
+    pub(crate) fn checked(self, path: &str) -> Result<OwnedReply, CliError> {
         match self.err {
             Code::OK => Ok(self),
             code => Err(CliError::refused(self.to.opcode, code, path)),
@@ -122,7 +122,7 @@ pub(crate) fn access_to(servers: &str, access: &ClientSettings) -> ClientSetting
 }
 
 /// A client session, which may span several TCP connections.
-pub struct ClientConnection {
+pub(crate) struct ClientConnection {
     /// Includes the saved passwords that this session's servers do not get.
     access: ClientSettings,
     driver: Arc<SessionDriver>,
@@ -135,7 +135,10 @@ pub struct ClientConnection {
 
 impl ClientConnection {
     /// Connects to the first reachable server in `HOST:PORT,...[/CHROOT]`. Ports are optional.
-    pub fn open(access: &ClientSettings, timeout_s: u32) -> Result<ClientConnection, CliError> {
+    pub(crate) fn open(
+        access: &ClientSettings,
+        timeout_s: u32,
+    ) -> Result<ClientConnection, CliError> {
         let (servers, chroot) = split_chroot(&access.server);
         let (sender, incoming) = mpsc::channel();
         let timeout = Duration::from_secs(timeout_s.into());
@@ -157,7 +160,7 @@ impl ClientConnection {
     }
 
     /// Prepends the chroot to `path`.
-    pub fn full_path(&self, path: &str) -> String {
+    pub(crate) fn full_path(&self, path: &str) -> String {
         match path {
             "/" if !self.driver.chroot.is_empty() => self.driver.chroot.clone(),
             _ => format!("{}{path}", self.driver.chroot),
@@ -165,17 +168,17 @@ impl ClientConnection {
     }
 
     /// Strips the chroot from `path`.
-    pub fn shown_path<'p>(&self, path: &'p str) -> &'p str {
+    pub(crate) fn shown_path<'p>(&self, path: &'p str) -> &'p str {
         self.driver.shown_path(path)
     }
 
     /// Returns the chroot given in `--server`.
-    pub fn chroot(&self) -> &str {
+    pub(crate) fn chroot(&self) -> &str {
         &self.driver.chroot
     }
 
     /// Queries the status of the servers in `--server` and of the other members that they list.
-    pub fn survey(&self, timeout: Duration) -> EnsembleReport {
+    pub(crate) fn survey(&self, timeout: Duration) -> EnsembleReport {
         survey(&self.driver.dialer.servers, &self.survey_options(timeout))
     }
 
@@ -199,37 +202,32 @@ impl ClientConnection {
         self.driver.request_timeout
     }
 
-    pub fn session_id(&self) -> i64 {
+    pub(crate) fn session_id(&self) -> i64 {
         self.driver.state().session.ticket().session
     }
 
     /// Returns the highest zxid seen in this session.
-    pub fn last_zxid(&self) -> i64 {
+    pub(crate) fn last_zxid(&self) -> i64 {
         self.driver.state().session.ticket().last_zxid
     }
 
     /// Returns true if the session has ended.
-    pub fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.driver.state().expired
     }
 
     /// Registers a callback for events, so that the shell can print them while it waits for input.
-    pub fn listen(&self, listener: impl FnMut(&SessionEvent) + Send + 'static) {
+    pub(crate) fn listen(&self, listener: impl FnMut(&SessionEvent) + Send + 'static) {
         self.driver.state().listener = Some(Box::new(listener));
     }
 
-    /// Returns the earliest time at which the server may expire the session.
-    pub fn alive_until(&self) -> Instant {
-        self.driver.epoch + Duration::from_nanos(self.driver.state().session.alive_until_ns())
-    }
-
     /// Returns the negotiated session timeout.
-    pub fn session_timeout(&self) -> Duration {
+    pub(crate) fn session_timeout(&self) -> Duration {
         self.driver.state().timeout()
     }
 
     /// Adds an identity, `scheme:credentials`.
-    pub fn authenticate(&mut self, auth: &str) -> Result<(), CliError> {
+    pub(crate) fn authenticate(&mut self, auth: &str) -> Result<(), CliError> {
         self.send_credentials(auth)?;
         // For further sessions and for the admin port.
         self.access.add_auth(auth);
@@ -251,14 +249,21 @@ impl ClientConnection {
     }
 
     /// Sends one request and waits for its reply. `path` is used in error messages.
-    pub fn call(&mut self, request: &Request<'_>, path: &str) -> Result<OwnedReply, CliError> {
+    pub(crate) fn call(
+        &mut self,
+        request: &Request<'_>,
+        path: &str,
+    ) -> Result<OwnedReply, CliError> {
         let mut replies = self.call_all(std::slice::from_ref(request))?;
         replies.pop().expect("one reply per request").checked(path)
     }
 
     /// Runs `ops` as one multi. If it fails, returns the index and error code of the failing
     /// operation.
-    pub fn transaction(&mut self, ops: &[Request<'_>]) -> Result<Option<(usize, Code)>, CliError> {
+    pub(crate) fn transaction(
+        &mut self,
+        ops: &[Request<'_>],
+    ) -> Result<Option<(usize, Code)>, CliError> {
         const REJECTED: Option<(usize, Code)> = Some((0, Code::BAD_ARGUMENTS));
         let encoded = MultiOps::encode_ops(ops);
         let failure = self.multi(&encoded)?;
@@ -291,7 +296,10 @@ impl ClientConnection {
 
     /// Pipelines the requests and waits for all replies. The caller must send at most [`WINDOW`]
     /// requests.
-    pub fn call_all(&mut self, requests: &[Request<'_>]) -> Result<Vec<OwnedReply>, CliError> {
+    pub(crate) fn call_all(
+        &mut self,
+        requests: &[Request<'_>],
+    ) -> Result<Vec<OwnedReply>, CliError> {
         let sizes = self.send(requests)?;
         let mut replies = Vec::with_capacity(requests.len());
         let received = self.receive(&mut replies, requests.len(), self.driver.request_timeout);
@@ -375,7 +383,7 @@ impl ClientConnection {
     }
 
     /// Returns the next event, or `None` if `deadline` passes first.
-    pub fn next_event(&mut self, deadline: Option<Instant>) -> Option<SessionEvent> {
+    pub(crate) fn next_event(&mut self, deadline: Option<Instant>) -> Option<SessionEvent> {
         if let Some(event) = self.events.pop_front() {
             return Some(event);
         }
@@ -392,7 +400,7 @@ impl ClientConnection {
     }
 
     /// Delivers these signals as [`SessionEvent::Signal`] instead of running their default action.
-    pub fn take_signals(&self, signals: &[i32]) -> Result<(), CliError> {
+    pub(crate) fn take_signals(&self, signals: &[i32]) -> Result<(), CliError> {
         let mut signals = Signals::new(signals)?;
         let sender = self.driver.messages.clone();
         std::thread::Builder::new()
@@ -412,7 +420,7 @@ impl ClientConnection {
     }
 
     /// Opens a second session with the same settings, on `server` if given.
-    pub fn another(&self, server: Option<&str>) -> Result<ClientConnection, CliError> {
+    pub(crate) fn another(&self, server: Option<&str>) -> Result<ClientConnection, CliError> {
         let mut access = self.access.clone();
         if let Some(server) = server {
             access.server = server.into();
@@ -421,7 +429,7 @@ impl ClientConnection {
     }
 
     /// Returns true if the server supports paginated listing of children. The result is cached.
-    pub fn has_pages(&mut self) -> bool {
+    pub(crate) fn has_pages(&mut self) -> bool {
         if self.has_pages.is_none() {
             let page = ChildrenPageRequest {
                 path: "/".into(),
@@ -440,7 +448,7 @@ impl ClientConnection {
 
     /// Returns true if the server implements `request`. Probes on a separate connection, because a
     /// server closes the connection after an unknown request.
-    pub fn knows(&self, request: &Request<'_>) -> Result<bool, CliError> {
+    pub(crate) fn knows(&self, request: &Request<'_>) -> Result<bool, CliError> {
         let mut probe = self.another(None)?;
         let reply = probe.call_all(std::slice::from_ref(request))?;
         probe.close();
@@ -448,7 +456,7 @@ impl ClientConnection {
     }
 
     /// Closes the session, so that the server does not have to wait for it to expire.
-    pub fn close(mut self) {
+    pub(crate) fn close(mut self) {
         self.driver.state().begin_close();
         // The command has already finished, so a failure to close does not affect its result.
         let _ = self

@@ -9,7 +9,7 @@ use clap::Args;
 /// Connection and authentication options.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Server")]
-pub struct ConnectOptions {
+pub(crate) struct ConnectOptions {
     /// Servers to try, in order. A trailing path is used as a chroot. Default: 127.0.0.1:2181.
     #[arg(
         long,
@@ -29,7 +29,7 @@ pub struct ConnectOptions {
 
 impl ConnectOptions {
     /// Returns the connection settings. Options override the user's client configuration file.
-    pub fn access(&self) -> Result<ClientSettings, CliError> {
+    pub(crate) fn access(&self) -> Result<ClientSettings, CliError> {
         let mut access = self.tls.access()?;
         access.server = self.server.clone().unwrap_or(access.server);
         self.credentials.apply(&mut access);
@@ -37,7 +37,7 @@ impl ConnectOptions {
     }
 
     /// Returns the request timeout in seconds.
-    pub fn timeout_s(&self) -> u32 {
+    pub(crate) fn timeout_s(&self) -> u32 {
         self.timeout
     }
 
@@ -47,7 +47,7 @@ impl ConnectOptions {
     }
 
     /// Opens a session with the first reachable server.
-    pub fn open(&self) -> Result<ClientConnection, CliError> {
+    pub(crate) fn open(&self) -> Result<ClientConnection, CliError> {
         ClientConnection::open(&self.access()?, self.timeout)
     }
 }

@@ -8,11 +8,12 @@
 mod files;
 mod temporary;
 
+use crate::Exit;
 use crate::ensemble::files::{LocalEnsemblePlan, LocalServer};
 use crate::ensemble::temporary::TemporaryDirectory;
+use crate::output::print;
 use crate::storage::private_files::is_ignored;
 use crate::terminal::welcome;
-use crate::{Exit, print};
 use clap::Args;
 use falconer_config::Settings;
 use falconer_runtime::logging::stderr_line;
@@ -81,7 +82,7 @@ pub struct Ensemble {
 }
 
 /// Runs the ensemble until it is stopped or the last server exits.
-pub fn run(arguments: &Ensemble) -> Exit {
+pub(crate) fn run(arguments: &Ensemble) -> Exit {
     // From here on a signal ends the command in an orderly way.
     let ran = Events::start(arguments.temporary).and_then(|events| match &arguments.data_dir {
         Some(root) => run_in(root, arguments, events),

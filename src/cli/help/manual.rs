@@ -22,7 +22,7 @@ pub struct Man {
     directory: PathBuf,
 }
 
-pub fn completions(arguments: &Completions) -> Exit {
+pub(crate) fn completions(arguments: &Completions) -> Exit {
     let mut text = Vec::new();
     clap_complete::generate(arguments.shell, &mut definition(), "falconer", &mut text);
     print(text, Exit::Clean)
@@ -38,7 +38,7 @@ fn with_dashes(mut command: Command) -> Command {
     command.mut_subcommands(with_dashes)
 }
 
-pub fn man(arguments: &Man) -> Exit {
+pub(crate) fn man(arguments: &Man) -> Exit {
     let directory = &arguments.directory;
     // Otherwise `build` adds a `help` command, with a subcommand and a page for every other
     // command.

@@ -47,7 +47,7 @@ pub struct Import {
 
 /// Prints a summary to standard output. Exits with 1 if there are unaccepted warnings and with 3 if
 /// files are corrupt; in both cases nothing is written.
-pub fn run(import: &Import) -> Exit {
+pub(crate) fn run(import: &Import) -> Exit {
     match import.run() {
         Ok(()) => Exit::Clean,
         Err((exit, text)) => {

@@ -226,7 +226,7 @@ impl Mirror {
 }
 
 /// Runs the mirror. For a continuous mirror, being stopped by a signal counts as success.
-pub fn run(mirror: &Mirror) -> Exit {
+pub(crate) fn run(mirror: &Mirror) -> Exit {
     match mirror.work() {
         Ok(()) => Exit::Clean,
         // Only a dry run has no work besides its output.

@@ -19,11 +19,12 @@ mod supervisor;
 mod sys;
 mod watch;
 
-pub use lock::{Elect, Lock};
-pub use member::MemberArgs;
-pub use queue::QueueArgs;
+pub(crate) use lock::Elect;
+pub(crate) use lock::Lock;
+pub(crate) use member::MemberArgs;
+pub(crate) use queue::QueueArgs;
 pub(crate) use supervisor::run_if_requested as supervise_if_requested;
-pub use watch::WatchArgs;
+pub(crate) use watch::WatchArgs;
 
 use crate::connection::{ClientConnection, ConnectOptions, SessionEvent};
 use crate::error::CliError;
@@ -35,7 +36,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 /// A command that chooses its own exit code, usually that of its child process.
-pub trait HoldCommand {
+pub(crate) trait HoldCommand {
     fn to(&self) -> &ConnectOptions;
     fn hold(&self, connection: &mut ClientConnection) -> Result<u8, CliError>;
 
@@ -64,7 +65,7 @@ fn handled_signals() -> Vec<i32> {
 }
 
 /// Runs the command, and reports its error.
-pub fn run(command: &impl HoldCommand) -> ExitCode {
+pub(crate) fn run(command: &impl HoldCommand) -> ExitCode {
     match command.execute() {
         Ok(code) => code.into(),
         Err(CliError::Signal(number)) => ExitCode::from(128 + number as u8),

@@ -66,7 +66,7 @@ impl Recover {
 
 /// Prints to standard output. Exits with 0 if the directory is intact (or, with `--show`, empty)
 /// and with 3 if it is corrupt or incomplete.
-pub fn run(recover: &Recover) -> Exit {
+pub(crate) fn run(recover: &Recover) -> Exit {
     let log_dir = recover.log_dir.as_ref().unwrap_or(&recover.data_dir);
     let disk = match FileDisk::open_existing(&recover.data_dir, log_dir) {
         Ok(disk) => disk,

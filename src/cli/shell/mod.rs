@@ -93,7 +93,7 @@ struct ShellState {
 }
 
 /// Runs until the end of the input.
-pub fn run(shell: &Shell) -> Exit {
+pub(crate) fn run(shell: &Shell) -> Exit {
     let printer: ShellPrinter = Arc::new(Mutex::new(|line: String| {
         drop(writeln!(io::stdout(), "{line}"))
     }));

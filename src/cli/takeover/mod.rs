@@ -96,7 +96,7 @@ fn failed(error: impl ToString) -> TakeoverFailure {
 }
 
 /// Runs a `takeover` subcommand. `status` and `check` exit with 0 only if they find no problems.
-pub fn run(takeover: &Takeover) -> Exit {
+pub(crate) fn run(takeover: &Takeover) -> Exit {
     let done = match &takeover.step {
         TakeoverCommand::Shadow(shadow) => shadow.run(),
         TakeoverCommand::Status(new) => new.status(),

@@ -81,7 +81,7 @@ fn name(text: &str) -> Result<String, String> {
     }
 }
 
-pub fn run(arguments: &Certs) -> Exit {
+pub(crate) fn run(arguments: &Certs) -> Exit {
     let outcome = match &arguments.command {
         CertsCommand::Init { location } => init(&location.dir),
         CertsCommand::Add(add) => add.run(),

@@ -49,7 +49,7 @@ struct TlsCheck {
 }
 
 /// Exits with 0 if a client with these files could connect to the server, and with 1 otherwise.
-pub fn run(command: &TlsCommand) -> Exit {
+pub(crate) fn run(command: &TlsCommand) -> Exit {
     let TlsSubcommand::Check(check) = &command.command;
     let mut out = CommandOutput::new(false, false);
     out.ignore_closed_pipe();

@@ -173,7 +173,7 @@ const UNCACHED_ACL_ENTRIES_MAX: usize = 8;
 /// the same ACL evaluate it once. ACLs are keyed by memory address: the `TreeState` does not change
 /// during a request, and ACLs proposed in a multi live until it ends.
 #[derive(Default)]
-pub struct AclResultCache {
+pub(crate) struct AclResultCache {
     /// Created on first use, because even an empty map takes time to drop.
     long: OnceCell<RefCell<BTreeMap<(usize, i32), bool>>>,
     compared: Cell<usize>,
@@ -181,7 +181,13 @@ pub struct AclResultCache {
 
 impl AclResultCache {
     /// Like [`super::permits`], with caching.
-    pub fn permits(&self, config: &AuthConfig, acl: &[Acl], need: i32, ids: &Identities) -> bool {
+    pub(crate) fn permits(
+        &self,
+        config: &AuthConfig,
+        acl: &[Acl],
+        need: i32,
+        ids: &Identities,
+    ) -> bool {
         self.permits_parsed(config, ParsedAcl::unparsed(acl), need, ids)
     }
 
@@ -209,7 +215,7 @@ impl AclResultCache {
     }
 
     /// Returns the number of entries of long ACLs that were evaluated.
-    pub fn compared(&self) -> usize {
+    pub(crate) fn compared(&self) -> usize {
         self.compared.get()
     }
 }

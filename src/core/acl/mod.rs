@@ -27,7 +27,7 @@ use std::sync::Arc;
 /// Permission bits, as on the wire.
 pub mod perm {
     pub const READ: i32 = 1;
-    pub const WRITE: i32 = 2;
+    pub(crate) const WRITE: i32 = 2;
     pub const CREATE: i32 = 4;
     pub const DELETE: i32 = 8;
     pub const ADMIN: i32 = 16;
@@ -104,7 +104,7 @@ const DUPLICATE_FACTOR: usize = 10;
 
 /// The reason an ACL is rejected. Clients see INVALIDACL for both.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AclError {
+pub(crate) enum AclError {
     Invalid,
     /// Exceeds the ACL size limits.
     TooLong,
@@ -228,7 +228,7 @@ pub fn authenticate(
 ///
 /// Unlike in ZooKeeper, the size is limited, because the result must fit a transaction. The number
 /// of duplicates is limited too, because detecting them takes time.
-pub fn fix_acl<'a>(
+pub(crate) fn fix_acl<'a>(
     config: &AuthConfig,
     requested: impl Iterator<Item = AclRef<'a>>,
     ids: &'a Identities,
@@ -283,7 +283,7 @@ fn by_content<'a>(entry: &AclRef<'a>) -> (u32, &'a str, &'a str) {
 }
 
 /// A validated ACL. `None` is the open one.
-pub type StoredAcl = Option<Arc<[Acl]>>;
+pub(crate) type StoredAcl = Option<Arc<[Acl]>>;
 
 pub(crate) fn to_owned(acl: &[AclRef<'_>]) -> Arc<[Acl]> {
     let owned = acl.iter().map(|entry| Acl {

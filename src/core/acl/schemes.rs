@@ -39,7 +39,7 @@ pub struct AuthSchemes {
 const SASL_SUPER: &str = "super";
 
 impl AuthSchemes {
-    pub const NONE: AuthSchemes = AuthSchemes {
+    pub(crate) const NONE: AuthSchemes = AuthSchemes {
         x509: false,
         super_certificate: None,
         sasl: false,
@@ -69,7 +69,7 @@ impl AuthSchemes {
     }
 
     /// Returns the identities for a client authenticated by SASL as `user`.
-    pub fn of_sasl(&self, user: String) -> Vec<AuthId> {
+    pub(crate) fn of_sasl(&self, user: String) -> Vec<AuthId> {
         let is_super = self.super_sasl.contains(&user);
         let more = is_super.then(|| AuthId {
             scheme: "super".into(),
@@ -86,12 +86,12 @@ impl AuthSchemes {
 
     /// Returns whether an `auth` ACL entry expands to identities of this scheme. `digest` is
     /// handled by the caller.
-    pub fn authenticates(&self, scheme: &str) -> bool {
+    pub(crate) fn authenticates(&self, scheme: &str) -> bool {
         matches!(scheme, "x509" if self.x509) || matches!(scheme, "sasl" if self.sasl)
     }
 
     /// Returns whether an entry is valid in a new ACL.
-    pub fn is_valid(&self, scheme: &str, id: &str) -> bool {
+    pub(crate) fn is_valid(&self, scheme: &str, id: &str) -> bool {
         match scheme {
             "x509" => self.x509 && name::is_name(id),
             "sasl" => self.sasl && principals::is_id(id),
@@ -100,7 +100,7 @@ impl AuthSchemes {
     }
 
     /// Returns whether the ACL entry `sasl:wanted` matches these identities.
-    pub fn sasl_matches(&self, ids: &Identities, wanted: &str) -> bool {
+    pub(crate) fn sasl_matches(&self, ids: &Identities, wanted: &str) -> bool {
         let means_every = self.every_sasl.as_deref() == Some(wanted);
         ids.contain("sasl", wanted)
             || ids.contain("sasl", SASL_SUPER)
@@ -108,12 +108,12 @@ impl AuthSchemes {
     }
 
     /// Returns whether `name` identifies this ensemble. An empty name matches any ensemble.
-    pub fn is_ensemble(&self, name: &[u8]) -> bool {
+    pub(crate) fn is_ensemble(&self, name: &[u8]) -> bool {
         name.is_empty() || self.ensembles.iter().any(|own| own.as_bytes() == name)
     }
 
     /// Returns whether these identities satisfy the required authentication.
-    pub fn satisfies_required(&self, ids: &Identities) -> bool {
+    pub(crate) fn satisfies_required(&self, ids: &Identities) -> bool {
         self.required.is_empty()
             || self.required.iter().any(|scheme| ids.have(scheme))
             || ids.have(OPERATOR)
@@ -121,13 +121,13 @@ impl AuthSchemes {
 
     /// Returns whether a SASL response names a super user, regardless of whether its password is
     /// correct.
-    pub fn claims_super(&self, response: &[u8]) -> bool {
+    pub(crate) fn claims_super(&self, response: &[u8]) -> bool {
         sasl::user_of(response)
             .is_some_and(|user| user == SASL_SUPER || self.super_sasl.contains(&user))
     }
 
     /// Returns whether SASL is among the required schemes.
-    pub fn requires_sasl(&self) -> bool {
+    pub(crate) fn requires_sasl(&self) -> bool {
         self.required.iter().any(|scheme| scheme == "sasl")
     }
 }

@@ -309,12 +309,12 @@ impl CommittedBatch {
     }
 
     /// Attaches the batch's timestamps.
-    pub fn timed(self, times: Option<BatchTimes>) -> CommittedBatch {
+    pub(crate) fn timed(self, times: Option<BatchTimes>) -> CommittedBatch {
         CommittedBatch { times, ..self }
     }
 
     /// Returns the batch's timestamps, if they were recorded.
-    pub fn times(&self) -> Option<&BatchTimes> {
+    pub(crate) fn times(&self) -> Option<&BatchTimes> {
         self.times.as_ref()
     }
 

@@ -20,10 +20,10 @@ pub mod op {
     /// Body: [`super::SessionParams`]. The session moves to the submitting connection.
     pub const ATTACH_SESSION: i32 = -12;
     /// An internal sync: later reads see every write acknowledged before they arrived. No body.
-    pub const BARRIER: i32 = -13;
+    pub(crate) const BARRIER: i32 = -13;
     /// Tells the leader that a local session has ended, so that it can drop the client's
     /// identities. No body and no response.
-    pub const FORGET: i32 = -14;
+    pub(crate) const FORGET: i32 = -14;
     /// A leadership transfer request resubmitted after a leader change. The new leader reports
     /// whether it is the target and never steps down for it, so each request ends at most one
     /// leadership. Body: as for LEAD.

@@ -31,6 +31,5 @@ pub use steps::apply_stage::ApplyStageConfig;
 pub use steps::apply_stage::ApplyStageOptions;
 pub use steps::iteration::{Pipeline, PipelineConfig, PipelineParts};
 pub use steps::stopping::ANSWERS_MS;
-pub use timeline::BatchTimeline;
 pub use tree::AppliedTree;
 pub use work::LoadPermit;

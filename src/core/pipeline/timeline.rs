@@ -19,7 +19,7 @@ pub struct BatchTimeline {
 }
 
 impl BatchTimeline {
-    pub fn write_begins(&mut self, now_us: u64) {
+    pub(crate) fn write_begins(&mut self, now_us: u64) {
         self.writing_us = Some(now_us);
     }
 
@@ -28,14 +28,14 @@ impl BatchTimeline {
         self.writing_us
     }
 
-    pub fn write_ended(&mut self, now_us: u64) {
+    pub(crate) fn write_ended(&mut self, now_us: u64) {
         if let Some(began_us) = self.writing_us.take() {
             self.log.syncs.record(now_us - began_us);
         }
     }
 
     /// Records that the batch was passed to the log. `leads`: this server proposed it.
-    pub fn ordered(&mut self, batch: &Batch, leads: bool, now_us: u64) {
+    pub(crate) fn ordered(&mut self, batch: &Batch, leads: bool, now_us: u64) {
         let txns = batch.txns().len() as u64;
         *(if leads {
             &mut self.log.proposed
@@ -56,7 +56,7 @@ impl BatchTimeline {
         }
     }
 
-    pub fn durable(&mut self, zxid: Zxid, now_us: u64) {
+    pub(crate) fn durable(&mut self, zxid: Zxid, now_us: u64) {
         let fresh = self
             .in_flight
             .iter_mut()
@@ -70,7 +70,12 @@ impl BatchTimeline {
 
     /// Records the commit and returns the batch's times, if known. `leads`: this server proposed
     /// it.
-    pub fn committed(&mut self, batch: &Batch, leads: bool, now_us: u64) -> Option<BatchTimes> {
+    pub(crate) fn committed(
+        &mut self,
+        batch: &Batch,
+        leads: bool,
+        now_us: u64,
+    ) -> Option<BatchTimes> {
         *(if leads {
             &mut self.log.committed
         } else {
@@ -94,12 +99,12 @@ impl BatchTimeline {
     }
 
     /// Records the duration of a snapshot write.
-    pub fn snapshot(&mut self, took_ms: u64) {
+    pub(crate) fn snapshot(&mut self, took_ms: u64) {
         self.log.snapshots.record(took_ms * 1000);
     }
 
     /// Counts a snapshot sent to a lagging server.
-    pub fn snapshot_sent(&mut self) {
+    pub(crate) fn snapshot_sent(&mut self) {
         self.log.snapshots_sent += 1;
     }
 

@@ -11,7 +11,8 @@ pub mod overlay;
 pub mod quota;
 pub(crate) mod removals;
 
-pub use outcome::{PlannedChange, PrepareOutcome};
+pub use outcome::PlannedChange;
+pub(crate) use outcome::PrepareOutcome;
 
 use crate::acl::identities::{AclResultCache, Identities};
 use crate::acl::root_acl;
@@ -282,7 +283,7 @@ impl Preparer {
     }
 
     /// Discards all proposals, after a change of leadership.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.overlay = Overlay::new(self.config.hash_key);
         self.quotas.reset();
     }
@@ -314,7 +315,7 @@ impl Preparer {
 
     /// Validates a single change or a multi, and records its effects in the overlay.
     #[inline]
-    pub fn decide<'r>(
+    pub(crate) fn decide<'r>(
         &mut self,
         context: &RequestContext<'r>,
         request: &Request<'r>,
@@ -760,7 +761,7 @@ impl Preparer {
     }
 
     /// Records the deletion of the session's ephemeral nodes, both applied and proposed.
-    pub fn close_session(&mut self, context: &RequestContext<'_>) {
+    pub(crate) fn close_session(&mut self, context: &RequestContext<'_>) {
         let proposed = self.overlay.owned_by(context.session);
         // Each parent with the number of children it loses. Siblings are usually adjacent.
         let mut families = Vec::<(String, u32)>::new();

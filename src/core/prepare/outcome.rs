@@ -137,7 +137,7 @@ impl PlannedChange<'_> {
 }
 
 /// The outcome of validating a write.
-pub enum PrepareOutcome<'r> {
+pub(crate) enum PrepareOutcome<'r> {
     Change(Result<PlannedChange<'r>, Code>),
     /// On failure, carries one error code per operation.
     Multi(Result<Vec<PlannedChange<'r>>, Vec<Code>>),
@@ -146,7 +146,7 @@ pub enum PrepareOutcome<'r> {
 impl PrepareOutcome<'_> {
     /// Returns the outcome in its transaction form.
     #[inline(always)]
-    pub fn op(&self) -> Op<'_> {
+    pub(crate) fn op(&self) -> Op<'_> {
         match self {
             PrepareOutcome::Change(Ok(planned)) => Op::Change(planned.change()),
             PrepareOutcome::Change(Err(code)) => Op::Error { code: *code },
@@ -160,7 +160,7 @@ impl PrepareOutcome<'_> {
     }
 
     /// See [`crate::cost::nodes_of_steps`].
-    pub fn nodes(&self) -> u64 {
+    pub(crate) fn nodes(&self) -> u64 {
         match self {
             PrepareOutcome::Change(planned) => {
                 planned.as_ref().map_or(0, PlannedChange::weight_removed) as u64

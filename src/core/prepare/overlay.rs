@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The ACL of a node, which may not be applied yet.
 #[derive(Clone, PartialEq, Debug)]
-pub enum AclView {
+pub(crate) enum AclView {
     /// An entry of the `TreeState`'s ACL table.
     Interned(AclId),
     /// An ACL proposed by a create or a setACL.
@@ -32,7 +32,7 @@ impl AclView {
             .map_or(AclView::Interned(AclId::OPEN), AclView::Proposed)
     }
 
-    pub fn list<'a>(&'a self, state: &'a TreeView) -> &'a [Acl] {
+    pub(crate) fn list<'a>(&'a self, state: &'a TreeView) -> &'a [Acl] {
         self.parsed(state).entries
     }
 
@@ -46,7 +46,7 @@ impl AclView {
 
 /// A node including its proposed changes.
 #[derive(Clone, PartialEq, Debug)]
-pub struct NodeView {
+pub(crate) struct NodeView {
     pub version: i32,
     pub aversion: i32,
     pub czxid: Zxid,
@@ -89,7 +89,7 @@ impl NodeView {
 
     /// Returns the Stat that a client will see once all proposals are applied, with ZooKeeper's
     /// cversion.
-    pub fn stat(&self) -> Stat {
+    pub(crate) fn stat(&self) -> Stat {
         Stat {
             czxid: self.czxid.into(),
             mzxid: self.mzxid.into(),
@@ -220,7 +220,7 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    pub fn new(key: u64) -> Overlay {
+    pub(crate) fn new(key: u64) -> Overlay {
         Overlay {
             key,
             ..Overlay::default()
@@ -237,7 +237,7 @@ impl Overlay {
 
     /// Returns `None` if the overlay has nothing for `path`, and `Some(None)` if its deletion is
     /// proposed.
-    pub fn get(&self, path: &str) -> Option<Option<&NodeView>> {
+    pub(crate) fn get(&self, path: &str) -> Option<Option<&NodeView>> {
         self.get_keyed(self.key(path))
     }
 
@@ -255,16 +255,16 @@ impl Overlay {
 
     /// Returns whether a node of the `TreeState` that has no overlay entry is deleted by the
     /// proposed close of its `owner` session.
-    pub fn is_owner_closing(&self, owner: i64) -> bool {
+    pub(crate) fn is_owner_closing(&self, owner: i64) -> bool {
         self.removals.take(owner)
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.newest.is_empty()
     }
 
     /// Sets the state of `path` after transaction `zxid`.
-    pub fn set(&mut self, path: &str, zxid: Zxid, node: Option<NodeView>) {
+    pub(crate) fn set(&mut self, path: &str, zxid: Zxid, node: Option<NodeView>) {
         self.set_keyed(self.key(path), zxid, node);
     }
 
@@ -357,7 +357,7 @@ impl Overlay {
 
     /// Records that `zxid` deletes `top` and its descendants. `nodes`: an upper bound on their
     /// number in the `TreeState`.
-    pub fn remove_subtree(&mut self, top: &str, zxid: Zxid, nodes: usize) {
+    pub(crate) fn remove_subtree(&mut self, top: &str, zxid: Zxid, nodes: usize) {
         for proposed in self.subtree(top) {
             self.set(&proposed, zxid, None);
         }
@@ -374,20 +374,20 @@ impl Overlay {
     }
 
     /// Starts a multi, whose changes can be rolled back.
-    pub fn begin(&mut self) {
+    pub(crate) fn begin(&mut self) {
         assert!(self.multi_from.is_none(), "multis do not nest");
         self.multi_from = Some(self.steps.next_number());
         self.removals.begin();
     }
 
     /// Keeps the changes made since `begin`.
-    pub fn keep(&mut self) {
+    pub(crate) fn keep(&mut self) {
         self.multi_from.take().expect("keep follows begin");
         self.removals.keep();
     }
 
     /// Rolls back the changes made since `begin`.
-    pub fn take_back(&mut self) {
+    pub(crate) fn take_back(&mut self) {
         self.removals.take_back();
         self.sets_by_parent = None;
         for number in (self.multi_from.take().expect("take_back follows begin")
@@ -413,7 +413,7 @@ impl Overlay {
     }
 
     /// Drops the entries up to `zxid`, which the `TreeState` has applied.
-    pub fn applied(&mut self, zxid: Zxid) {
+    pub(crate) fn applied(&mut self, zxid: Zxid) {
         // Entries are large, so they are dropped in place.
         if self
             .steps
@@ -479,7 +479,7 @@ impl Overlay {
 
     /// Returns an upper bound on the number of paths with an entry plus the nodes of the
     /// `TreeState` in removed subtrees and closing sessions.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.newest.len() + self.removals.nodes()
     }
 
@@ -507,26 +507,26 @@ impl Overlay {
 
     /// Returns whether the subtree at `root` may differ from the `TreeState`. A bulk removal is
     /// covered, since it also changes the parent.
-    pub fn may_touch(&mut self, root: &str) -> bool {
+    pub(crate) fn may_touch(&mut self, root: &str) -> bool {
         !self.is_empty() && self.within(root).next().is_some()
     }
 
     /// Returns the paths of the proposed nodes at or below `root`, in order. Takes time
     /// proportional to the entries in that subtree.
-    pub fn subtree(&mut self, root: &str) -> Vec<String> {
+    pub(crate) fn subtree(&mut self, root: &str) -> Vec<String> {
         let mut paths: Vec<String> = self.within(root).map(str::to_owned).collect();
         paths.retain(|path| matches!(self.get(path), Some(Some(_))));
         paths
     }
 
     /// Returns the number of proposed changes to the session's ephemeral nodes.
-    pub fn changes_owned_by(&self, session: i64) -> usize {
+    pub(crate) fn changes_owned_by(&self, session: i64) -> usize {
         self.owned.get(&session).map_or(0, VecDeque::len)
     }
 
     /// Returns the sorted paths of the session's proposed nodes. Takes time proportional to their
     /// number.
-    pub fn owned_by(&self, session: i64) -> Vec<String> {
+    pub(crate) fn owned_by(&self, session: i64) -> Vec<String> {
         let steps = self
             .owned
             .get(&session)

@@ -16,7 +16,7 @@ const WARN_EVERY_MS: i64 = 1000;
 
 /// A change in node count and data bytes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct QuotaDelta {
+pub(crate) struct QuotaDelta {
     pub nodes: i64,
     pub bytes: i64,
 }
@@ -60,11 +60,16 @@ pub struct QuotaEnforcer {
 
 /// The usage freed by a bulk deletion, by quota root.
 #[derive(Default)]
-pub struct FreedQuota<'s>(BTreeMap<&'s str, QuotaDelta>);
+pub(crate) struct FreedQuota<'s>(BTreeMap<&'s str, QuotaDelta>);
 
 impl<'s> FreedQuota<'s> {
     /// Adds the deletion of the node at `path`.
-    pub fn add(&mut self, state: &'s TreeView, path: &str, data_bytes: impl FnOnce() -> usize) {
+    pub(crate) fn add(
+        &mut self,
+        state: &'s TreeView,
+        path: &str,
+        data_bytes: impl FnOnce() -> usize,
+    ) {
         if let Some(top) = state.quota_top(path) {
             self.0.entry(top).or_default().add(QuotaDelta {
                 nodes: -1,
@@ -76,7 +81,7 @@ impl<'s> FreedQuota<'s> {
 
 impl QuotaEnforcer {
     /// Returns a copy with the statistics but no proposals.
-    pub fn usage_only(&self) -> QuotaEnforcer {
+    pub(crate) fn usage_only(&self) -> QuotaEnforcer {
         QuotaEnforcer {
             refused: self.refused.clone(),
             ..QuotaEnforcer::default()
@@ -165,12 +170,12 @@ impl QuotaEnforcer {
         Ok(Some(quota))
     }
 
-    pub fn refused(&self) -> &BTreeMap<String, u64> {
+    pub(crate) fn refused(&self) -> &BTreeMap<String, u64> {
         &self.refused
     }
 
     /// Discards all proposals.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         *self = QuotaEnforcer {
             refused: std::mem::take(&mut self.refused),
             ..QuotaEnforcer::default()
@@ -199,19 +204,19 @@ impl QuotaEnforcer {
     }
 
     /// Records a proposed bulk deletion.
-    pub fn free(&mut self, context: &RequestContext<'_>, freed: FreedQuota<'_>) {
+    pub(crate) fn free(&mut self, context: &RequestContext<'_>, freed: FreedQuota<'_>) {
         for (top, growth) in freed.0 {
             self.add_at(context, top, growth);
         }
     }
 
     /// Starts a multi, whose proposals can be rolled back.
-    pub fn begin(&mut self) {
+    pub(crate) fn begin(&mut self) {
         self.mark = self.order.len();
     }
 
     /// Rolls back the proposals made since `begin`.
-    pub fn take_back(&mut self) {
+    pub(crate) fn take_back(&mut self) {
         while self.order.len() > self.mark {
             let (_, top, growth) = self
                 .order
@@ -222,7 +227,7 @@ impl QuotaEnforcer {
     }
 
     /// Drops the proposals up to `zxid`, which the `TreeState` now counts.
-    pub fn applied(&mut self, zxid: Zxid) {
+    pub(crate) fn applied(&mut self, zxid: Zxid) {
         while let Some((_, top, growth)) = self.order.pop_front_if(|(at, ..)| *at <= zxid) {
             self.subtract_pending(top, growth);
         }

@@ -26,10 +26,9 @@ pub use ensemble::members::MembersConfig;
 pub use session::deadlines;
 pub use session::local::LocalSessionConfig;
 
-pub use ensemble::memory::MemoryLimits;
-pub use ensemble::server_lists::{ListAnnouncement, PendingListChange};
+pub use ensemble::server_lists::PendingListChange;
 pub(crate) use leader::pinned::{PinPressure, PinnedBudget};
-pub use leader::validation::{ValidationJob, ValidationResult};
+pub(crate) use leader::validation::{ValidationJob, ValidationResult};
 pub use outbox::SequencerEffect;
 
 use crate::handoff::lease::ServerLease;
@@ -251,12 +250,12 @@ impl Sequencer {
     }
 
     /// After [`Sequencer::leave`], returns whether the other servers no longer wait for this one.
-    pub fn has_left(&self) -> bool {
+    pub(crate) fn has_left(&self) -> bool {
         self.cx.zab.has_left()
     }
 
     /// See [`Zab::held_by_others`].
-    pub fn held_by_others(&self) -> Option<Zxid> {
+    pub(crate) fn held_by_others(&self) -> Option<Zxid> {
         self.cx.zab.held_by_others()
     }
 
@@ -291,7 +290,7 @@ impl Sequencer {
 
     /// Returns false if the caller must stop reading the shards' rings until the disk or the leader
     /// catches up, or a leader is elected.
-    pub fn admits(&self) -> bool {
+    pub(crate) fn admits(&self) -> bool {
         self.cx.has_proposal_capacity()
             && self.cx.has_forward_capacity()
             && self.cx.parked.bytes() < self.cx.config.waiting.parked_bytes_max
@@ -331,13 +330,13 @@ impl Sequencer {
     // ---- inputs
 
     /// See [`Zab::transfer_before_shutdown`].
-    pub fn transfer_before_shutdown(&mut self) -> bool {
+    pub(crate) fn transfer_before_shutdown(&mut self) -> bool {
         self.cx.zab.transfer_before_shutdown()
     }
 
     /// Begins shutdown: nothing more is proposed. Once all proposals have committed, a leader
     /// notifies its followers so that they need not wait for a timeout.
-    pub fn leave(&mut self) {
+    pub(crate) fn leave(&mut self) {
         self.cx.leaving = true;
         self.cx.zab.remember_disks();
     }
@@ -349,7 +348,7 @@ impl Sequencer {
 
     /// Reports whether the local disk is low on space. Writes that grow the tree are rejected if
     /// too few disks have space.
-    pub fn set_space_low(&mut self, space_low: bool) {
+    pub(crate) fn set_space_low(&mut self, space_low: bool) {
         self.cx.zab.set_full(space_low);
     }
 
@@ -596,7 +595,7 @@ impl Sequencer {
     }
 
     /// Returns the next batch if it is already closed and its frame is at most `bytes` long.
-    pub fn next_batch_within(&mut self, bytes: u64) -> Option<Batch> {
+    pub(crate) fn next_batch_within(&mut self, bytes: u64) -> Option<Batch> {
         let frame_bytes = match self.cx.proposals.first_ahead() {
             Some(batch) => batch.frame().len(),
             None if self.leader.is_none() => self.cx.zab.next_frame_bytes()?,
@@ -657,12 +656,12 @@ impl Sequencer {
     }
 
     /// Reuses the buffer of a batch that all shards and the log have finished with.
-    pub fn recycle(&mut self, batch: Batch) {
+    pub(crate) fn recycle(&mut self, batch: Batch) {
         self.cx.proposals.recycle(batch);
     }
 
     /// Frees the spare batch buffers of an idle server.
-    pub fn drop_spares(&mut self) {
+    pub(crate) fn drop_spares(&mut self) {
         self.cx.proposals.drop_spares();
     }
 

@@ -27,7 +27,7 @@ const MERGED_PATHS_MAX: usize = 4096;
 
 /// A watch event as delivered to watchers.
 #[derive(Clone, Copy)]
-pub struct PendingWatchEvent<'a> {
+pub(crate) struct PendingWatchEvent<'a> {
     /// One of [`falconer_wire::record::event`].
     pub kind: i32,
     /// The encoded notification, which ends with the path.
@@ -262,27 +262,27 @@ impl Watches {
     }
 
     /// Returns the last event number assigned. Numbers ascend from 1.
-    pub fn last_event_number(&self) -> u64 {
+    pub(crate) fn last_event_number(&self) -> u64 {
         self.backlog.last
     }
 
     /// Reserves `count` event numbers and returns the first. Some may stay unused. No affected
     /// connection may catch up until the events that use them are in the backlog.
-    pub fn number_events(&mut self, count: u64) -> u64 {
+    pub(crate) fn number_events(&mut self, count: u64) -> u64 {
         self.backlog.last += count;
         self.backlog.last + 1 - count
     }
 
     /// Returns whether the connection has watches and event numbers were assigned since it last
     /// caught up.
-    pub fn is_behind(&self, conn: ConnId) -> bool {
+    pub(crate) fn is_behind(&self, conn: ConnId) -> bool {
         self.conns
             .get(&conn.0)
             .is_some_and(|watching| watching.caught_up_to < self.backlog.last)
     }
 
     /// Returns the work of finding the connection's pending events, or 0 if it has caught up.
-    pub fn search_work(&self, conn: ConnId) -> u64 {
+    pub(crate) fn search_work(&self, conn: ConnId) -> u64 {
         let behind = self
             .conns
             .get(&conn.0)
@@ -299,7 +299,7 @@ impl Watches {
 
     /// Advances the round-robin by one step. Returns the next connection to catch up, if the step
     /// found one, and the work done.
-    pub fn next_behind(&mut self) -> (Option<ConnId>, u64) {
+    pub(crate) fn next_behind(&mut self) -> (Option<ConnId>, u64) {
         let EventBacklog {
             paths,
             next_path,
@@ -336,7 +336,7 @@ impl Watches {
     /// Passes the connection's pending events and their numbers to `deliver`, in order, until the
     /// work exceeds `work_max`. `deliver` returns the work that it did. Returns the total work,
     /// excluding [`Watches::search_work`].
-    pub fn catch_up(
+    pub(crate) fn catch_up(
         &mut self,
         conn: ConnId,
         work_max: u64,
@@ -454,7 +454,7 @@ impl Watches {
     }
 
     /// Returns whether fewer than `paths` of the connection's watched paths have backlogged events.
-    pub fn has_backlog_on_fewer(&self, conn: ConnId, paths: usize) -> bool {
+    pub(crate) fn has_backlog_on_fewer(&self, conn: ConnId, paths: usize) -> bool {
         self.sources(conn.0, paths).len() < paths
     }
 

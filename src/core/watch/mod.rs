@@ -20,7 +20,7 @@ mod model;
 mod recursive;
 
 use backlog::EventBacklog;
-pub use backlog::PendingWatchEvent;
+pub(crate) use backlog::PendingWatchEvent;
 use compaction::Compaction;
 use filter::FilterCounts;
 pub use filter::WatchFilter;
@@ -63,7 +63,7 @@ pub enum WatcherType {
 
 impl WatcherType {
     /// Decodes the wire value. The caller responds to `None` with MARSHALLINGERROR.
-    pub fn from_wire(kind: i32) -> Option<WatcherType> {
+    pub(crate) fn from_wire(kind: i32) -> Option<WatcherType> {
         match kind {
             1 => Some(WatcherType::Children),
             2 => Some(WatcherType::Data),
@@ -110,7 +110,7 @@ impl WatchAudience {
 
 /// The part of the tree that a connection's watches on one path cover.
 #[derive(Clone, Copy)]
-pub enum WatchScope {
+pub(crate) enum WatchScope {
     Node,
     NodeAndChildren,
     Subtree,
@@ -397,7 +397,7 @@ impl Watches {
     }
 
     /// Removes a closed connection's watches on up to `limit` paths. Returns the number of paths.
-    pub fn drop_conn(&mut self, conn: ConnId, limit: usize) -> usize {
+    pub(crate) fn drop_conn(&mut self, conn: ConnId, limit: usize) -> usize {
         for dropped in 0..limit {
             let Some(at) = self
                 .conns
@@ -456,7 +456,7 @@ impl Watches {
     /// Adds an event with a non-empty audience to the backlog, as an alternative to
     /// [`Watches::fire`]. Each connection receives it through [`Watches::catch_up`]. Events must be
     /// added in the order of their numbers; see [`Watches::number_events`].
-    pub fn add_to_backlog(
+    pub(crate) fn add_to_backlog(
         &mut self,
         audience: &WatchAudience,
         number: u64,
@@ -591,7 +591,7 @@ impl Watches {
 
     /// Returns the connections that watch the node, in id order. The flag is true if only a
     /// recursive watch on an ancestor applies.
-    pub fn watchers(&self, path: &str) -> Vec<(ConnId, bool)> {
+    pub(crate) fn watchers(&self, path: &str) -> Vec<(ConnId, bool)> {
         let mut own = Vec::new();
         if let Some(at) = self.find(path) {
             self.paths
@@ -624,7 +624,10 @@ impl Watches {
     }
 
     /// Returns the paths that the connection watches, including anchors, each with its scope.
-    pub fn interests(&self, ConnId(conn): ConnId) -> impl Iterator<Item = (&str, WatchScope)> {
+    pub(crate) fn interests(
+        &self,
+        ConnId(conn): ConnId,
+    ) -> impl Iterator<Item = (&str, WatchScope)> {
         let scope = move |at| match self.modes(at, conn) {
             DATA => WatchScope::Node,
             modes if modes & (RECURSIVE | ANCHOR) == 0 => WatchScope::NodeAndChildren,
@@ -639,7 +642,7 @@ impl Watches {
 
     /// Returns a sampling interval and about `limit` evenly spaced watches. Visits every watch,
     /// which takes a few milliseconds per million.
-    pub fn sample(&self, limit: usize) -> (usize, impl Iterator<Item = (ConnId, &str)>) {
+    pub(crate) fn sample(&self, limit: usize) -> (usize, impl Iterator<Item = (ConnId, &str)>) {
         let all: usize = self
             .conns
             .values()
@@ -664,7 +667,7 @@ impl Watches {
     }
 
     /// Returns the memory used by the watches of one connection.
-    pub fn bytes_of(&self, conn: ConnId) -> usize {
+    pub(crate) fn bytes_of(&self, conn: ConnId) -> usize {
         self.conns.get(&conn.0).map_or(0, |watching| watching.bytes)
     }
 
@@ -710,7 +713,7 @@ impl Watches {
 
     /// Visits data watches in connection order, for `wchc` and `wchp`. Stops after about `bytes` of
     /// watches (see [`watch_bytes`]) and returns the cursor to resume from, or `None` at the end.
-    pub fn for_each_data(
+    pub(crate) fn for_each_data(
         &self,
         from: WatchTableCursor,
         mut bytes: usize,

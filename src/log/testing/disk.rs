@@ -31,7 +31,7 @@ pub enum DiskFault {
 }
 
 /// The error of every operation while the power is off or the process is dead.
-pub const POWER_OFF: Errno = Errno(5);
+pub(crate) const POWER_OFF: Errno = Errno(5);
 
 #[derive(Clone)]
 enum VolatileOp {
@@ -297,7 +297,7 @@ impl SimDisk {
     }
 
     /// Like [`SimDisk::power_on`], but all unsynced writes turn into garbage.
-    pub fn power_on_worst(&self) {
+    pub(crate) fn power_on_worst(&self) {
         let mut inner = self.0.borrow_mut();
         for inode in 0..inner.inodes.len() {
             let mut ops = std::mem::take(&mut inner.inodes[inode].volatile);
@@ -327,7 +327,8 @@ impl SimDisk {
     }
 
     /// Recovers from [`DiskFault::Full`].
-    pub fn free_space(&self) {
+    #[cfg(test)]
+    pub(crate) fn free_space(&self) {
         let mut inner = self.0.borrow_mut();
         inner.full = false;
         inner.fault = None;
@@ -369,7 +370,8 @@ impl SimDisk {
     }
 
     /// Truncates a file to `len`.
-    pub fn cut(&self, name: &str, len: u64) {
+    #[cfg(test)]
+    pub(crate) fn cut(&self, name: &str, len: u64) {
         let mut inner = self.0.borrow_mut();
         let inode = inner.names[name];
         inner.inodes[inode].durable.truncate(len as usize);

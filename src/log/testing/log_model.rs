@@ -62,7 +62,7 @@ impl LogModel {
     }
 
     /// Returns the number of batches up to and including `position`.
-    pub fn count_to(&self, position: LogPosition) -> usize {
+    pub(crate) fn count_to(&self, position: LogPosition) -> usize {
         if position == LogPosition::default() {
             return 0;
         }
@@ -138,12 +138,17 @@ pub fn batch_of(after: LogPosition, first_zxid: Zxid, sizes: &[usize]) -> Batch 
 }
 
 /// Builds a batch with the commit watermark `committed`.
-pub fn batch_with(after: LogPosition, first_zxid: Zxid, sizes: &[usize], committed: Zxid) -> Batch {
+pub(crate) fn batch_with(
+    after: LogPosition,
+    first_zxid: Zxid,
+    sizes: &[usize],
+    committed: Zxid,
+) -> Batch {
     batch_in(CLUSTER, after, first_zxid, sizes, committed)
 }
 
 /// Builds a batch for the given cluster.
-pub fn batch_in(
+pub(crate) fn batch_in(
     cluster: u128,
     after: LogPosition,
     first_zxid: Zxid,
@@ -252,7 +257,7 @@ impl<'d, D: Disk> LogTestServer<'d, D> {
         }
     }
 
-    pub fn append_random(&mut self, model: &mut LogModel) -> Result<(), DiskFailure> {
+    pub(crate) fn append_random(&mut self, model: &mut LogModel) -> Result<(), DiskFailure> {
         let sizes: Vec<usize> = match self.rng.below(8) {
             0 => vec![20_000 + self.rng.below(30_000)],
             1 | 2 => vec![10; 1 + self.rng.below(20)],
@@ -305,7 +310,7 @@ impl<'d, D: Disk> LogTestServer<'d, D> {
     }
 
     /// Runs the pending job, if any.
-    pub fn background(&mut self, model: &mut LogModel) -> Result<(), DiskFailure> {
+    pub(crate) fn background(&mut self, model: &mut LogModel) -> Result<(), DiskFailure> {
         let Some(job) = self.jobs.pop() else {
             return Ok(());
         };

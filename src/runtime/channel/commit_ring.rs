@@ -134,19 +134,19 @@ impl<T: Send + Sync> CommitProducer<T> {
     }
 
     /// Returns the number of published batches that the shard has not applied.
-    pub fn behind(&self, shard: usize) -> u64 {
+    pub(crate) fn behind(&self, shard: usize) -> u64 {
         self.published - self.shared.cursors[shard].0.load(Ordering::Relaxed)
     }
 
     /// Returns the number of batches not yet reclaimed.
-    pub fn held(&self) -> u64 {
+    pub(crate) fn held(&self) -> u64 {
         self.published - self.reclaimed
     }
 }
 
 impl<T: Send + Sync> CommitReader<T> {
     /// Returns true if there are published batches that this shard has not applied.
-    pub fn has_pending(&self) -> bool {
+    pub(crate) fn has_pending(&self) -> bool {
         self.published() != self.cursor
     }
 

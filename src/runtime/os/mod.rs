@@ -9,4 +9,4 @@ pub(crate) mod readiness;
 pub(crate) mod sys;
 
 pub(crate) use falconer_host::{cgroup, machine, topology};
-pub use listener::{ListenError, ReservedPort, bind_tcp};
+pub use listener::{ReservedPort, bind_tcp};

@@ -29,7 +29,7 @@ impl Waker {
     }
 
     /// Wakes the ring, now or at its next wait.
-    pub fn ring(&self) {
+    pub(crate) fn ring(&self) {
         let one = 1u64;
         // SAFETY: eight readable bytes; an eventfd takes exactly eight.
         let written = unsafe { libc::write(self.0.as_raw_fd(), (&raw const one).cast(), 8) };
@@ -56,7 +56,7 @@ impl Waker {
     }
 
     /// Returns the eventfd.
-    pub fn fd(&self) -> RawFd {
+    pub(crate) fn fd(&self) -> RawFd {
         self.0.as_raw_fd()
     }
 }
@@ -258,7 +258,7 @@ pub fn locked_memory() -> ResourceLimit {
 }
 
 /// Returns the limit on open files.
-pub fn open_files() -> ResourceLimit {
+pub(crate) fn open_files() -> ResourceLimit {
     limit(libc::RLIMIT_NOFILE)
 }
 

@@ -25,7 +25,7 @@ use std::time::Duration;
 pub use uring::Uring;
 
 /// Maximum number of events handled in one loop iteration.
-pub const EVENTS_MAX: usize = 512;
+pub(crate) const EVENTS_MAX: usize = 512;
 /// Number of receive buffers per core. Together they bound the input of one iteration. Input is
 /// copied, possibly into fresh pages, before its cost is known, so the total must be small enough
 /// to copy within one iteration.
@@ -34,7 +34,7 @@ pub const RECEIVE_BUFFER_BYTES: u32 = 4 << 10;
 /// Maximum number of log writes in flight.
 pub const WRITES_MAX: usize = 4;
 /// Maximum number of buffers in one send on a peer link: the kernel's limit.
-pub const PIECES_MAX: usize = 1024;
+pub(crate) const PIECES_MAX: usize = 1024;
 
 /// The I/O backend.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -200,7 +200,7 @@ impl IoRing {
     }
 
     /// Returns the descriptor that other rings of the same backend pass to [`IoRing::wake`].
-    pub fn fd(&self) -> RawFd {
+    pub(crate) fn fd(&self) -> RawFd {
         on!(self, host => host.fd())
     }
 
@@ -212,7 +212,7 @@ impl IoRing {
     }
 
     /// Stops accepting there; [`IoEvent::AcceptEnded`] follows.
-    pub fn cancel_accept(&mut self, listener: RawFd) {
+    pub(crate) fn cancel_accept(&mut self, listener: RawFd) {
         on!(self, host => host.cancel_accept(listener));
     }
 
@@ -222,7 +222,7 @@ impl IoRing {
     }
 
     /// Cancels the receive. If one was armed, [`IoEvent::ReceiveEnded`] follows.
-    pub fn cancel_receive(&mut self, token: SocketToken) {
+    pub(crate) fn cancel_receive(&mut self, token: SocketToken) {
         on!(self, host => host.cancel_receive(token));
     }
 
@@ -283,7 +283,7 @@ impl IoRing {
     }
 
     /// Wakes another core's ring out of its wait, or makes its next wait return at once.
-    pub fn wake(&mut self, other: RawFd) {
+    pub(crate) fn wake(&mut self, other: RawFd) {
         on!(self, host => host.wake(other));
     }
 
@@ -295,7 +295,7 @@ impl IoRing {
     }
 
     /// Returns the received bytes for modification in place.
-    pub fn bytes_mut(&mut self, data: &mut ReceivedBuffer) -> &mut [u8] {
+    pub(crate) fn bytes_mut(&mut self, data: &mut ReceivedBuffer) -> &mut [u8] {
         on!(self, host => host.bytes_mut(data))
     }
 

@@ -646,7 +646,7 @@ impl RunningServer {
         self.links = None;
         let server = self.server.clone();
         let fence = self.fence.clone();
-        let links = PeerConnector::start_with_fence(
+        let links = PeerConnector::start(
             config,
             self.advertised.clone(),
             move |link| server.post_pipeline(PipelineMessage::Link(link)),

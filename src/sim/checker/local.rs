@@ -23,7 +23,7 @@ pub(super) struct CheckedLocalSession {
 
 impl ClientChecker {
     /// Ends the local sessions of a server whose state was replaced by a snapshot.
-    pub fn forgets_local_sessions(&mut self, server: u16) {
+    pub(crate) fn forgets_local_sessions(&mut self, server: u16) {
         self.forgetful.insert(server);
     }
 

@@ -33,7 +33,7 @@ mod tests;
 mod watching;
 mod whole;
 
-pub use replies::{CheckedFrame, CheckedHandshake};
+pub(crate) use replies::{CheckedFrame, CheckedHandshake};
 
 use crate::linear::{RegisterOpId, Registers};
 use crate::model::{Ids, Model, ModelRequestContext};
@@ -53,7 +53,7 @@ use watching::ExpectedWatches;
 
 /// The server configuration and fault parameters that affect the checks.
 #[derive(Clone, Debug)]
-pub struct CheckerSettings {
+pub(crate) struct CheckerSettings {
     /// The client address as seen by the servers.
     pub peer: String,
     pub session_timeout_ms_min: i32,
@@ -96,7 +96,7 @@ impl Default for CheckerSettings {
 
 /// Identifies a server-side connection, as in a transaction's origin.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct ConnKey {
+pub(crate) struct ConnKey {
     pub server: u16,
     pub boot: u32,
     pub shard: u16,
@@ -127,11 +127,11 @@ impl From<&Origin> for ConnKey {
 
 /// Identifies a client connection in the checker. Never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct CheckedConnId(u64);
+pub(crate) struct CheckedConnId(u64);
 
 /// The fields of a `ConnectRequest`, and whether its password is correct.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SimHandshake {
+pub(crate) struct SimHandshake {
     pub session: i64,
     pub password_right: bool,
     pub timeout_ms: i32,
@@ -265,7 +265,7 @@ pub(crate) struct MemoryErrors {
 }
 
 /// Checks client-visible behaviour against the reference model.
-pub struct ClientChecker {
+pub(crate) struct ClientChecker {
     settings: CheckerSettings,
     pub(crate) memory_errors: MemoryErrors,
     /// False until a standalone server has become an ensemble.
@@ -308,7 +308,7 @@ pub(crate) fn violated(id: &str, what: std::fmt::Arguments<'_>) -> ! {
 }
 
 impl ClientChecker {
-    pub fn new(settings: CheckerSettings) -> ClientChecker {
+    pub(crate) fn new(settings: CheckerSettings) -> ClientChecker {
         let first_ids = Ids::from([AuthId {
             scheme: "ip".into(),
             id: settings.peer.clone(),
@@ -345,16 +345,17 @@ impl ClientChecker {
     }
 
     /// Returns the highest zxid of an acknowledged write.
-    pub fn acknowledged(&self) -> Zxid {
+    pub(crate) fn acknowledged(&self) -> Zxid {
         self.acknowledged
     }
 
     /// Returns the zxid of the last observed transaction.
-    pub fn observed(&self) -> Zxid {
+    #[cfg(test)]
+    pub(crate) fn observed(&self) -> Zxid {
         self.model.zxid()
     }
 
-    pub fn judged(&self) -> CheckCounts {
+    pub(crate) fn judged(&self) -> CheckCounts {
         let (windows, windows_unknown) = self.registers.windows();
         let (held, taken, added) = self.recipes.stats();
         CheckCounts {
@@ -368,7 +369,7 @@ impl ClientChecker {
     }
 
     /// Returns an open session, chosen by `pick`, for a client to take over.
-    pub fn some_session(&self, pick: u64) -> Option<(i64, [u8; 16])> {
+    pub(crate) fn some_session(&self, pick: u64) -> Option<(i64, [u8; 16])> {
         let is_of_client = |id: &i64| {
             self.clocks
                 .get(id)
@@ -392,7 +393,7 @@ impl ClientChecker {
     }
 
     /// Registers a new client connection and its handshake of `bytes` bytes.
-    pub fn connecting(&mut self, hello: SimHandshake, bytes: usize) -> CheckedConnId {
+    pub(crate) fn connecting(&mut self, hello: SimHandshake, bytes: usize) -> CheckedConnId {
         let link = CheckedConnId(self.next_link);
         self.next_link += 1;
         let mut conn = CheckedConn {
@@ -432,7 +433,7 @@ impl ClientChecker {
     }
 
     /// Reports that a server accepted the connection. Call before delivering any of its bytes.
-    pub fn accepted(&mut self, link: CheckedConnId, key: ConnKey) {
+    pub(crate) fn accepted(&mut self, link: CheckedConnId, key: ConnKey) {
         assert!(
             self.keys.insert(key, link).is_none(),
             "{key:?} must identify only one connection"
@@ -444,7 +445,7 @@ impl ClientChecker {
     }
 
     /// Reports a request sent on the connection. `bytes` is the length of its frame.
-    pub fn sent(
+    pub(crate) fn sent(
         &mut self,
         link: CheckedConnId,
         xid: i32,
@@ -484,7 +485,13 @@ impl ClientChecker {
     }
 
     /// Reports bytes received by the server. `in_touch` means that the server can reach the leader.
-    pub fn delivered(&mut self, link: CheckedConnId, bytes: usize, now_ms: u64, in_touch: bool) {
+    pub(crate) fn delivered(
+        &mut self,
+        link: CheckedConnId,
+        bytes: usize,
+        now_ms: u64,
+        in_touch: bool,
+    ) {
         let Some(conn) = self.conns.get_mut(&link) else {
             return;
         };
@@ -512,7 +519,7 @@ impl ClientChecker {
 
     /// Reports that the connection's server stopped. Call before [`ClientChecker::broken`]. A
     /// client whose session has already ended expects no responses.
-    pub fn left_behind(&mut self, link: CheckedConnId) {
+    pub(crate) fn left_behind(&mut self, link: CheckedConnId) {
         let Some(conn) = self.conns.get_mut(&link).filter(|conn| conn.end.is_none()) else {
             return;
         };
@@ -528,7 +535,7 @@ impl ClientChecker {
     }
 
     /// Reports that the client lost the connection. Requests in flight have an unknown outcome.
-    pub fn broken(&mut self, link: CheckedConnId) {
+    pub(crate) fn broken(&mut self, link: CheckedConnId) {
         let Some(conn) = self.conns.get_mut(&link) else {
             return;
         };
@@ -542,7 +549,7 @@ impl ClientChecker {
     }
 
     /// Passes a response to a recipe: session, request, error code and record.
-    pub fn follow_recipe(
+    pub(crate) fn follow_recipe(
         &mut self,
         recipe: &mut Recipe,
         heard: (i64, &SimRequest, Code, &[u8]),
@@ -560,14 +567,14 @@ impl ClientChecker {
     }
 
     /// Runs the end-of-run checks.
-    pub fn finish(&mut self) {
+    pub(crate) fn finish(&mut self) {
         self.registers.finish();
         self.recipes.finish(&self.model);
     }
 
     /// Checks a connection whose server has applied everything up to `applied` and whose output has
     /// all been received.
-    pub fn caught_up(&mut self, link: CheckedConnId, applied: Zxid) {
+    pub(crate) fn caught_up(&mut self, link: CheckedConnId, applied: Zxid) {
         let Some(conn) = self
             .conns
             .get_mut(&link)

@@ -22,7 +22,7 @@ const FORGET_EVERY: u64 = 1024;
 
 impl ClientChecker {
     /// Checks the next committed batch. Call once, when the first server publishes it.
-    pub fn observe(&mut self, batch: &Batch, now_ms: u64) {
+    pub(crate) fn observe(&mut self, batch: &Batch, now_ms: u64) {
         for txn in batch.txns() {
             self.observe_txn(txn, now_ms);
         }

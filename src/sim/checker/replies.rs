@@ -17,7 +17,7 @@ use std::rc::Rc;
 
 /// The outcome of a handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CheckedHandshake {
+pub(crate) enum CheckedHandshake {
     /// The session, new or resumed, and its timeout.
     Open {
         session: i64,
@@ -30,7 +30,7 @@ pub enum CheckedHandshake {
 
 /// A decoded and checked frame.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum CheckedFrame {
+pub(crate) enum CheckedFrame {
     Reply {
         ask: Rc<SimRequest>,
         zxid: Zxid,
@@ -49,7 +49,12 @@ pub enum CheckedFrame {
 
 impl ClientChecker {
     /// Checks the first frame of a connection, the handshake response.
-    pub fn welcome(&mut self, link: CheckedConnId, frame: &[u8], now_ms: u64) -> CheckedHandshake {
+    pub(crate) fn welcome(
+        &mut self,
+        link: CheckedConnId,
+        frame: &[u8],
+        now_ms: u64,
+    ) -> CheckedHandshake {
         let Ok(response) = ConnectResponse::decode(frame) else {
             violated("G5", format_args!("a handshake answered with {frame:?}"))
         };
@@ -123,7 +128,7 @@ impl ClientChecker {
     }
 
     /// Checks a frame after the handshake.
-    pub fn frame(&mut self, link: CheckedConnId, frame: &[u8]) -> CheckedFrame {
+    pub(crate) fn frame(&mut self, link: CheckedConnId, frame: &[u8]) -> CheckedFrame {
         let mut reader = JuteReader::new(frame);
         let Ok(header) = ReplyHeader::decode(&mut reader) else {
             violated("E2", format_args!("a frame without a header: {frame:?}"))

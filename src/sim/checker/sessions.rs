@@ -149,7 +149,7 @@ impl ClientChecker {
 
     /// Asserts that no open session has been silent for its timeout plus `bound_ms` within the
     /// current epoch. Call only after a leader has been stable for long enough.
-    pub fn none_overdue(&self, now_ms: u64, bound_ms: u64) {
+    pub(crate) fn none_overdue(&self, now_ms: u64, bound_ms: u64) {
         // The checker does not see a consumer's pings.
         for (session, clock) in self
             .clocks
@@ -172,7 +172,7 @@ impl ClientChecker {
     }
 
     /// Returns the number of open sessions.
-    pub fn open_sessions(&self) -> usize {
+    pub(crate) fn open_sessions(&self) -> usize {
         self.clocks.len()
     }
 }

@@ -8,7 +8,7 @@ use falconer_wire::record::Acl;
 impl ClientChecker {
     /// Asserts that a fully caught-up server's state equals the model, including ACLs and owners
     /// (B5).
-    pub fn same_state(&self, state: &TreeView) {
+    pub(crate) fn same_state(&self, state: &TreeView) {
         let zxid = self.model.zxid();
         assert_eq!(state.applied(), zxid, "only equal zxids can be compared");
         let mut count = 0;

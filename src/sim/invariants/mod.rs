@@ -15,7 +15,7 @@ use falconer_zab::voters::members_in;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The replication invariant checker. Servers are indexed by id.
-pub struct InvariantChecker {
+pub(crate) struct InvariantChecker {
     /// The membership as of the last committed batch.
     ensemble: Ensemble,
     /// Proposed but uncommitted memberships, by zxid.
@@ -85,7 +85,7 @@ fn at(ends: &[LogPosition], zxid: Zxid) -> Option<LogPosition> {
 }
 
 impl InvariantChecker {
-    pub fn new(ensemble: Ensemble) -> InvariantChecker {
+    pub(crate) fn new(ensemble: Ensemble) -> InvariantChecker {
         let servers = ensemble
             .servers()
             .map(|server| (server, ObservedServer::default()))
@@ -112,7 +112,7 @@ impl InvariantChecker {
 
     /// Whether `has` holds for a quorum of every membership in effect: the committed one, proposed
     /// ones, and one being left.
-    pub fn is_quorum(&self, has: impl Fn(u16) -> bool) -> bool {
+    pub(crate) fn is_quorum(&self, has: impl Fn(u16) -> bool) -> bool {
         let leaving = self.leaving.iter().map(|(_, list)| list);
         std::iter::once(&self.ensemble)
             .chain(self.lists.values())
@@ -121,7 +121,7 @@ impl InvariantChecker {
     }
 
     /// Returns the membership as of the last committed batch.
-    pub fn ensemble(&self) -> &Ensemble {
+    pub(crate) fn ensemble(&self) -> &Ensemble {
         &self.ensemble
     }
 
@@ -132,11 +132,11 @@ impl InvariantChecker {
     }
 
     /// Returns the last committed zxid.
-    pub fn last_committed(&self) -> Zxid {
+    pub(crate) fn last_committed(&self) -> Zxid {
         self.committed.last().map_or(Zxid::ZERO, |p| p.zxid)
     }
 
-    pub fn batches_committed(&self) -> usize {
+    pub(crate) fn batches_committed(&self) -> usize {
         self.committed.len()
     }
 
@@ -165,7 +165,7 @@ impl InvariantChecker {
     }
 
     /// Asserts that a disconnect between correct servers has a benign cause (A9).
-    pub fn complains(&mut self, server: u16, of: u16, why: &str) {
+    pub(crate) fn complains(&mut self, server: u16, of: u16, why: &str) {
         let excused = [
             "peer's snapshot is older than the local commit zxid",
             "cannot store the peer's snapshot",
@@ -187,7 +187,7 @@ impl InvariantChecker {
     }
 
     /// Returns recent protocol state, from which plausible faulty messages are built.
-    pub fn known(&self) -> ProtocolFacts {
+    pub(crate) fn known(&self) -> ProtocolFacts {
         let last = |positions: &mut dyn DoubleEndedIterator<Item = LogPosition>| {
             positions.rev().take(8).collect::<Vec<_>>()
         };
@@ -207,14 +207,14 @@ impl InvariantChecker {
     // ---- logs and disks
 
     /// Records a server's commit zxid.
-    pub fn commits(&mut self, server: u16, zxid: Zxid) {
+    pub(crate) fn commits(&mut self, server: u16, zxid: Zxid) {
         if self.voters.contains(&server) {
             self.called = self.called.max(zxid);
         }
     }
 
     /// Asserts that a server that supports `version` can read a batch that it logs (V1).
-    pub fn reads(&self, server: u16, version: u16, batch: &Batch) {
+    pub(crate) fn reads(&self, server: u16, version: u16, batch: &Batch) {
         let needs = |op: &ArchivedOp<'_>| match op {
             ArchivedOp::Change(change) if change.starts_counting_sets() => {
                 data_format::KEEPER_CVERSION
@@ -231,7 +231,7 @@ impl InvariantChecker {
     }
 
     /// Checks a batch that a server appends to its log (A6, A7, R2).
-    pub fn took(&mut self, server: u16, batch: &Batch) {
+    pub(crate) fn took(&mut self, server: u16, batch: &Batch) {
         let first = batch.header().first_zxid;
         let position = batch.position();
         self.spreads(server, batch);
@@ -263,7 +263,7 @@ impl InvariantChecker {
 
     /// Records a batch that a server sends or logs; the first to do so is its proposer. If it is a
     /// membership record, its voters may receive uncommitted batches from then on.
-    pub fn spreads(&mut self, server: u16, batch: &Batch) {
+    pub(crate) fn spreads(&mut self, server: u16, batch: &Batch) {
         let position = batch.position();
         if let Some(members) = members_in(batch).filter(|_| !self.changes.contains(&position)) {
             self.changes.push(position);
@@ -302,7 +302,7 @@ impl InvariantChecker {
     }
 
     /// Records that a server's log is durable up to `position`.
-    pub fn durable(&mut self, server: u16, position: LogPosition) {
+    pub(crate) fn durable(&mut self, server: u16, position: LogPosition) {
         let seen = self.seen(server);
         assert!(
             seen.durable
@@ -320,7 +320,7 @@ impl InvariantChecker {
 
     /// Checks a log truncation (B3). A server that has not promised the epoch of a commit is not in
     /// its quorum, and may still follow an earlier leader that lacks the batch.
-    pub fn truncated(&mut self, server: u16, to: LogPosition) {
+    pub(crate) fn truncated(&mut self, server: u16, to: LogPosition) {
         let last = self.last_committed();
         let promised = self.seen(server).promised;
         let is_protected = |p: &LogPosition| {
@@ -347,7 +347,7 @@ impl InvariantChecker {
     }
 
     /// Checks a snapshot installation (B3, B5).
-    pub fn installed(&mut self, server: u16, position: LogPosition) {
+    pub(crate) fn installed(&mut self, server: u16, position: LogPosition) {
         assert_eq!(
             at(&self.committed, position.zxid),
             Some(position),
@@ -365,7 +365,7 @@ impl InvariantChecker {
     }
 
     /// Checks a durable promise (A1).
-    pub fn promised(&mut self, server: u16, epoch: u32) {
+    pub(crate) fn promised(&mut self, server: u16, epoch: u32) {
         let seen = self.seen(server);
         assert!(
             epoch >= seen.promised,
@@ -377,7 +377,7 @@ impl InvariantChecker {
 
     /// Checks a server's recovered state: no durable batch is lost (B2), and its commit zxid is
     /// really committed (D5).
-    pub fn restarted(
+    pub(crate) fn restarted(
         &mut self,
         server: u16,
         promised: u32,
@@ -419,7 +419,7 @@ impl InvariantChecker {
     }
 
     /// Records that a server's disk was replaced by an empty one.
-    pub fn wiped(&mut self, server: u16) {
+    pub(crate) fn wiped(&mut self, server: u16) {
         let ObservedServer {
             durable,
             floor,
@@ -442,19 +442,19 @@ impl InvariantChecker {
 
     /// Records that a disk was rolled back to an old copy. The server votes as usual, but its vote
     /// must not count.
-    pub fn put_back(&mut self, server: u16) {
+    pub(crate) fn put_back(&mut self, server: u16) {
         self.wiped(server);
         self.non_members.remove(&server);
     }
 
     /// Records a server's current disk id.
-    pub fn has_disk(&mut self, server: u16, disk_id: u128) {
+    pub(crate) fn has_disk(&mut self, server: u16, disk_id: u128) {
         self.seen(server).disk_id = disk_id;
     }
 
     /// Whether another current voter and another statically configured voter hold any history. If
     /// not, wiping `server` could lead to the bootstrap of a new ensemble.
-    pub fn others_have_history(&self, server: u16) -> bool {
+    pub(crate) fn others_have_history(&self, server: u16) -> bool {
         let holds = |other: u16| {
             other != server
                 && !(self.servers[&other].durable.is_empty()
@@ -483,7 +483,7 @@ impl InvariantChecker {
 
     /// Checks that epoch `of` has one leader (A2), and that a new leader has all batches committed
     /// in earlier epochs (A5). `has` tests whether its log contains a position.
-    pub fn leads(&mut self, server: u16, of: u32, has: impl Fn(LogPosition) -> bool) {
+    pub(crate) fn leads(&mut self, server: u16, of: u32, has: impl Fn(LogPosition) -> bool) {
         if let Some(known) = self.leaders.insert(of, server) {
             return assert_eq!(known, server, "A2: two servers lead epoch {of}");
         }
@@ -497,7 +497,7 @@ impl InvariantChecker {
     }
 
     /// Checks a message that a server sends (A3, A4, D1, D2, D3).
-    pub fn sends(&mut self, server: u16, to: u16, message: &PeerMessage<'_>) {
+    pub(crate) fn sends(&mut self, server: u16, to: u16, message: &PeerMessage<'_>) {
         match message {
             PeerMessage::NewEpoch { epoch, kind, .. } => {
                 self.calls.insert((server, to, *epoch), *kind);
@@ -566,7 +566,7 @@ impl InvariantChecker {
     }
 
     /// Checks a published batch (B1, B4). Returns true if no server had published it before.
-    pub fn published(&mut self, server: u16, batch: &Batch) -> bool {
+    pub(crate) fn published(&mut self, server: u16, batch: &Batch) -> bool {
         let position = batch.position();
         let index = self.seen(server).published;
         let first = index == self.committed.len();
@@ -611,7 +611,7 @@ impl InvariantChecker {
     }
 
     /// Records that a snapshot replaced a server's state, so publishing continues after `zxid`.
-    pub fn published_upto(&mut self, server: u16, zxid: Zxid) {
+    pub(crate) fn published_upto(&mut self, server: u16, zxid: Zxid) {
         let known = self.committed.partition_point(|p| p.zxid <= zxid);
         self.seen(server).published = known;
     }

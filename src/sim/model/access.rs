@@ -11,14 +11,14 @@ pub const READ: i32 = 1;
 pub const WRITE: i32 = 2;
 pub const CREATE: i32 = 4;
 pub const DELETE: i32 = 8;
-pub const ADMIN: i32 = 16;
+pub(crate) const ADMIN: i32 = 16;
 
 /// Credentials that make a simulated client the super user: the world configures its servers with
 /// their digest.
-pub const SUPER: &[u8] = b"super:secret";
+pub(crate) const SUPER: &[u8] = b"super:secret";
 
 /// Whether `acl` grants `ids` any of the permissions in `need`.
-pub fn permits(acl: &[Acl], ids: &[AuthId], need: i32) -> bool {
+pub(crate) fn permits(acl: &[Acl], ids: &[AuthId], need: i32) -> bool {
     if acl.is_empty() || is_super(ids) {
         return true;
     }
@@ -30,7 +30,7 @@ pub fn permits(acl: &[Acl], ids: &[AuthId], need: i32) -> bool {
     })
 }
 
-pub fn is_super(ids: &[AuthId]) -> bool {
+pub(crate) fn is_super(ids: &[AuthId]) -> bool {
     ids.iter().any(|id| id.scheme == "super")
 }
 
@@ -97,7 +97,7 @@ pub fn stored(requested: &[Acl], ids: &[AuthId]) -> Result<Vec<Acl>, Code> {
 }
 
 /// Returns the id for `digest` credentials.
-pub fn digest_id(credentials: &[u8]) -> String {
+pub(crate) fn digest_id(credentials: &[u8]) -> String {
     let user: Vec<u8> = credentials
         .iter()
         .copied()
@@ -111,7 +111,7 @@ pub fn digest_id(credentials: &[u8]) -> String {
 }
 
 /// The identities after an auth packet with `credentials`.
-pub fn authenticated(ids: &[AuthId], credentials: &[u8]) -> Vec<AuthId> {
+pub(crate) fn authenticated(ids: &[AuthId], credentials: &[u8]) -> Vec<AuthId> {
     let mut all = ids.to_vec();
     let mut add = |scheme: &str, id: String| {
         let id = AuthId {

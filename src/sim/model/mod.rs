@@ -6,13 +6,13 @@
 
 pub mod access;
 pub(crate) mod feed;
-pub mod old_tree;
+pub(crate) mod old_tree;
 pub(crate) mod quota;
 mod read;
 mod recovery;
 mod write;
 
-pub use write::{ModelChange, ModelOutcome};
+pub(crate) use write::{ModelChange, ModelOutcome};
 
 use falconer_wire::feed::FeedChangeKind;
 use falconer_wire::record::{Acl, AuthId, Stat};
@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 /// The identities of a connection at one moment.
-pub type Ids = Rc<[AuthId]>;
+pub(crate) type Ids = Rc<[AuthId]>;
 /// A stored access control list.
 pub type AclList = Rc<[Acl]>;
 
@@ -71,7 +71,7 @@ pub struct ModelSession {
 
 /// The kind of a change that triggers watches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum WatchTriggerKind {
+pub(crate) enum WatchTriggerKind {
     Created,
     Deleted,
     Changed,
@@ -79,7 +79,7 @@ pub enum WatchTriggerKind {
 
 /// A change, with the ACLs that decide which clients are notified.
 #[derive(Clone, Debug)]
-pub struct WatchTrigger {
+pub(crate) struct WatchTrigger {
     pub zxid: Zxid,
     pub kind: WatchTriggerKind,
     pub path: Rc<str>,
@@ -225,13 +225,13 @@ impl Model {
         self.sessions.get(&id)
     }
 
-    pub fn is_open(&self, session: i64) -> bool {
+    pub(crate) fn is_open(&self, session: i64) -> bool {
         self.sessions
             .get(&session)
             .is_some_and(|s| s.closed.is_none())
     }
 
-    pub fn open_sessions(&self) -> impl Iterator<Item = (i64, &ModelSession)> {
+    pub(crate) fn open_sessions(&self) -> impl Iterator<Item = (i64, &ModelSession)> {
         self.sessions
             .iter()
             .filter(|(_, s)| s.closed.is_none())
@@ -240,7 +240,7 @@ impl Model {
 
     /// Creates a session. Returns false if the id was used before.
     #[must_use]
-    pub fn create_session(&mut self, id: i64, timeout_ms: i32, password: [u8; 16]) -> bool {
+    pub(crate) fn create_session(&mut self, id: i64, timeout_ms: i32, password: [u8; 16]) -> bool {
         let session = ModelSession {
             timeout_ms,
             password,
@@ -252,7 +252,7 @@ impl Model {
     }
 
     /// Updates the timeout of a resumed session.
-    pub fn attach_session(&mut self, id: i64, timeout_ms: i32) {
+    pub(crate) fn attach_session(&mut self, id: i64, timeout_ms: i32) {
         self.sessions
             .get_mut(&id)
             .expect("checked by the caller")
@@ -260,7 +260,7 @@ impl Model {
     }
 
     /// Closes the session and deletes its ephemeral nodes, in path order.
-    pub fn close_session(&mut self, id: i64) {
+    pub(crate) fn close_session(&mut self, id: i64) {
         let session = self.sessions.get_mut(&id).expect("checked by the caller");
         session.closed = Some(self.zxid);
         for path in session.ephemerals.clone() {
@@ -286,13 +286,13 @@ impl Model {
     }
 
     /// Returns the czxid and the create count of the parent of `path`.
-    pub fn parent_counter(&self, path: &str) -> Option<(Zxid, u32)> {
+    pub(crate) fn parent_counter(&self, path: &str) -> Option<(Zxid, u32)> {
         self.now(parent(path)?)
             .map(|v| (v.stat.czxid.into(), v.creates))
     }
 
     /// Returns the owner session of an ephemeral node.
-    pub fn owner(&self, path: &str) -> Option<i64> {
+    pub(crate) fn owner(&self, path: &str) -> Option<i64> {
         self.now(path).map(|v| v.owner)
     }
 
@@ -302,7 +302,7 @@ impl Model {
     }
 
     /// Returns a node's czxid.
-    pub fn created_at(&self, path: &str) -> Option<Zxid> {
+    pub(crate) fn created_at(&self, path: &str) -> Option<Zxid> {
         self.now(path).map(|v| v.stat.czxid.into())
     }
 
@@ -337,19 +337,19 @@ impl Model {
     }
 
     /// Returns the mzxid and pzxid of the node as of `zxid`.
-    pub fn changed_at(&self, path: &str, zxid: Zxid) -> Option<(Zxid, Zxid)> {
+    pub(crate) fn changed_at(&self, path: &str, zxid: Zxid) -> Option<(Zxid, Zxid)> {
         self.at(path, zxid)
             .map(|v| (v.stat.mzxid.into(), v.stat.pzxid.into()))
     }
 
     /// Returns a node's ACL at `zxid`.
-    pub fn acl_at(&self, path: &str, zxid: Zxid) -> Option<&[Acl]> {
+    pub(crate) fn acl_at(&self, path: &str, zxid: Zxid) -> Option<&[Acl]> {
         self.at(path, zxid).map(|v| &*v.acl)
     }
 
     /// Whether the server may reap the node: it is an empty container that has had children, or its
     /// TTL has expired.
-    pub fn may_reap(&self, path: &str) -> bool {
+    pub(crate) fn may_reap(&self, path: &str) -> bool {
         self.now(path).is_some_and(|v| {
             let due = match v.owner {
                 CONTAINER => v.creates > 0,
@@ -491,11 +491,11 @@ impl Model {
     }
 
     /// Returns the number of the first watch trigger after `zxid`, for [`Model::notice_at`].
-    pub fn notices_after(&self, zxid: Zxid) -> u64 {
+    pub(crate) fn notices_after(&self, zxid: Zxid) -> u64 {
         self.notices_before + self.notices.partition_point(|notice| notice.zxid <= zxid) as u64
     }
 
-    pub fn notice_at(&self, number: u64) -> Option<&WatchTrigger> {
+    pub(crate) fn notice_at(&self, number: u64) -> Option<&WatchTrigger> {
         self.notices.get(
             number
                 .checked_sub(self.notices_before)
@@ -504,7 +504,7 @@ impl Model {
     }
 
     /// Drops the history before `before`, which no later response may refer to.
-    pub fn forget(&mut self, before: Zxid) {
+    pub(crate) fn forget(&mut self, before: Zxid) {
         self.forgotten = self.forgotten.max(before);
         while let Some((_, touched)) = self.stale.pop_front_if(|(zxid, _)| *zxid <= before) {
             match touched {

@@ -41,7 +41,7 @@ fn read_only() -> Vec<Acl> {
 }
 
 /// Returns the tree as snapshot records.
-pub fn records() -> Vec<u8> {
+pub(crate) fn records() -> Vec<u8> {
     let mut out = Vec::new();
     encode_head(&mut out, FUTURE);
     encode_acl(&mut out, AclId(1), &read_only());

@@ -22,7 +22,7 @@ const CONFIG: &str = "/zookeeper/config";
 
 /// An applied change, with the `Stat` right after it.
 #[derive(Clone, Debug)]
-pub enum ModelChange {
+pub(crate) enum ModelChange {
     Create {
         path: Rc<str>,
         data: Option<Rc<[u8]>>,
@@ -66,7 +66,7 @@ pub enum ModelChange {
 
 /// The result of a write.
 #[derive(Clone, Debug)]
-pub enum ModelOutcome {
+pub(crate) enum ModelOutcome {
     Error(Code),
     /// One code per operation of a multi that failed.
     MultiError(Vec<Code>),
@@ -76,7 +76,7 @@ pub enum ModelOutcome {
 
 impl ModelOutcome {
     /// Returns the response's error code and body.
-    pub fn reply(&self) -> (Code, Vec<u8>) {
+    pub(crate) fn reply(&self) -> (Code, Vec<u8>) {
         let mut body = Vec::new();
         match self {
             ModelOutcome::Error(code) => return (*code, body),
@@ -178,7 +178,7 @@ fn parent_or_bad(path: &str) -> Result<&str, Code> {
 
 impl Model {
     /// Executes a write of an open session.
-    pub fn execute(
+    pub(crate) fn execute(
         &mut self,
         requester: ModelRequestContext<'_>,
         ask: &SimRequest,
@@ -194,7 +194,7 @@ impl Model {
     /// Returns the expected response to a reconfig. If the membership has changed, it must be the
     /// requested one: its record directly precedes the response. Only the servers know whether the
     /// new voters have caught up, so their error is passed as `refused`.
-    pub fn reconfigured(
+    pub(crate) fn reconfigured(
         &self,
         requester: ModelRequestContext<'_>,
         intent: &ReconfigSpec,

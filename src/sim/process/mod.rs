@@ -5,7 +5,7 @@
 mod memory;
 mod settings;
 
-pub use settings::{ProcessSettings, waiting_config};
+pub(crate) use settings::{ProcessSettings, waiting_config};
 
 use crate::archive::SimArchive;
 use crate::checker::violated;
@@ -47,7 +47,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 /// An effect that the world performs for a process.
-pub enum ProcessEffect {
+pub(crate) enum ProcessEffect {
     Send {
         peer: u16,
         message: EncodedPeerMessage,
@@ -78,7 +78,7 @@ pub enum ProcessEffect {
 }
 
 /// A log write that is not durable yet.
-pub struct PendingLogWrite {
+pub(crate) struct PendingLogWrite {
     pub op: LogWriteId,
     pub slot: u32,
     pub offset: u64,
@@ -86,7 +86,7 @@ pub struct PendingLogWrite {
 }
 
 /// A message from another thread to the pipeline.
-pub enum ThreadNotice {
+pub(crate) enum ThreadNotice {
     Done(TaskResult),
     Evicted,
     Answered,
@@ -94,14 +94,14 @@ pub enum ThreadNotice {
 }
 
 /// A background thread.
-pub struct SimThread {
+pub(crate) struct SimThread {
     pub tasks: VecDeque<BackgroundTask>,
     /// The first task is running.
     pub busy: bool,
     pub worker: LaneWorker<Rc<SimDisk>>,
 }
 
-pub struct SimShard {
+pub(crate) struct SimShard {
     pub replica: Shard,
     /// Number of batches of `published` that this shard has applied.
     applied: usize,
@@ -123,7 +123,7 @@ pub struct SimShard {
 }
 
 /// A simulated server process.
-pub struct SimProcess {
+pub(crate) struct SimProcess {
     pub incarnation: u64,
     /// See [`ProcessSettings::version`].
     pub reads: u16,
@@ -213,7 +213,7 @@ impl SimProcess {
     }
 
     /// Starts from the recovered state, loading the tree up to the known commit zxid.
-    pub fn start(
+    pub(crate) fn start(
         settings: &ProcessSettings,
         disk: &Rc<SimDisk>,
         found: &RecoveredLog,
@@ -354,13 +354,13 @@ impl SimProcess {
     }
 
     /// Returns the background thread of `lane`.
-    pub fn thread(&mut self, lane: TaskLane) -> &mut SimThread {
+    pub(crate) fn thread(&mut self, lane: TaskLane) -> &mut SimThread {
         self.threads.get_mut(&lane).expect("every lane has one")
     }
 
     /// Begins a graceful stop (SIGTERM): transfers leadership, sends pending responses and drains
     /// the pipeline. The caller polls for completion.
-    pub fn stop(&mut self, now: ClockReading) {
+    pub(crate) fn stop(&mut self, now: ClockReading) {
         self.stops = true;
         self.pipeline.stop(now);
         self.carry_out();
@@ -422,7 +422,7 @@ impl SimProcess {
     }
 
     /// Whether shard `k` has pending input.
-    pub fn has_pending(&self, k: usize) -> bool {
+    pub(crate) fn has_pending(&self, k: usize) -> bool {
         let shard = &self.shards[k];
         shard.applied < self.published.len()
             || !shard.responses.is_empty()
@@ -439,7 +439,12 @@ impl SimProcess {
     }
 
     /// Runs one loop iteration of a shard. Returns true if the pipeline has new input.
-    pub fn shard_turn(&mut self, k: usize, now_ms: u64, applied: impl FnMut(&TreeView)) -> bool {
+    pub(crate) fn shard_turn(
+        &mut self,
+        k: usize,
+        now_ms: u64,
+        applied: impl FnMut(&TreeView),
+    ) -> bool {
         self.hear(k, now_ms, applied);
         while let Some(order) = self.shards[k].orders.pop_front() {
             self.obey(k, order);
@@ -539,7 +544,7 @@ impl SimProcess {
     // ---- the pipeline
 
     /// Runs one loop iteration of the pipeline.
-    pub fn pipeline_turn(&mut self, now: ClockReading, applied: impl FnMut(&TreeView)) {
+    pub(crate) fn pipeline_turn(&mut self, now: ClockReading, applied: impl FnMut(&TreeView)) {
         self.hear(0, now.ms, applied);
         while let Some(notice) = self.notices.pop_front() {
             match notice {
@@ -583,7 +588,7 @@ impl SimProcess {
     }
 
     /// Performs the pipeline's effects that stay within the process.
-    pub fn carry_out(&mut self) {
+    pub(crate) fn carry_out(&mut self) {
         while let Some(effect) = self.pipeline.next_effect() {
             match effect {
                 PipelineEffect::Write {

@@ -32,7 +32,7 @@ pub(super) const SCRUB_INTERVAL_MS: u64 = 250;
 
 /// The settings of a server that differ between runs.
 #[derive(Clone, Debug)]
-pub struct ProcessSettings {
+pub(crate) struct ProcessSettings {
     pub server: u16,
     /// See [`ZabConfig::version`].
     pub version: u16,
@@ -227,7 +227,7 @@ pub(super) fn replica_config(settings: &ProcessSettings, boot: u32) -> ShardConf
 }
 
 /// See [`ProcessSettings::tight`].
-pub fn waiting_config(tight: bool) -> SequencerQueueLimits {
+pub(crate) fn waiting_config(tight: bool) -> SequencerQueueLimits {
     if tight {
         SequencerQueueLimits {
             proposed_bytes_max: 32 << 10,

@@ -33,7 +33,7 @@ pub(super) mod shadow {
         fn __asan_unpoison_memory_region(at: *const u64, bytes: usize);
     }
 
-    pub fn hide(at: *const u64, words: usize) {
+    pub(crate) fn hide(at: *const u64, words: usize) {
         // SAFETY: only marks memory that the heap owns, without modifying it.
         unsafe { __asan_poison_memory_region(at, words * 8) }
     }

@@ -33,7 +33,7 @@ pub mod opcode {
     }
 
     /// Returns whether the request is allowed in a multi.
-    pub fn in_multi(op: i32) -> bool {
+    pub(crate) fn in_multi(op: i32) -> bool {
         matches!(
             op,
             CREATE_IF_NOT_EXISTS | REMOVE_RECURSIVE | TRY_REMOVE | CHECK_NOT_EXISTS | CHECK_STAT
@@ -41,7 +41,7 @@ pub mod opcode {
     }
 
     /// Returns whether the request is allowed in a multiRead.
-    pub fn in_multi_read(op: i32) -> bool {
+    pub(crate) fn in_multi_read(op: i32) -> bool {
         matches!(op, FILTERED_LIST | LIST_WITH_STATS_AND_DATA)
     }
 }

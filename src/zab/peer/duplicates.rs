@@ -178,7 +178,7 @@ impl IdStandby {
     }
 
     /// Returns the peers at which another live process holds the id.
-    pub fn in_use_at(&self) -> impl Iterator<Item = u16> {
+    pub(crate) fn in_use_at(&self) -> impl Iterator<Item = u16> {
         self.verdicts
             .iter()
             .filter(|(_, (verdict, _))| *verdict == IdVerdict::InUse)

@@ -14,13 +14,13 @@ use xxhash_rust::xxh3::xxh3_64;
 const MARK_SHIFT: u32 = 96;
 
 /// The explanation for a peer whose ensemble was rebuilt from this server's.
-pub const REBUILT_THERE: &str = "`falconer recover` has rebuilt its ensemble from this one, so \
+pub(crate) const REBUILT_THERE: &str = "`falconer recover` has rebuilt its ensemble from this one, so \
     this server has the replaced history";
 /// The explanation for a peer from whose ensemble this server's was rebuilt.
-pub const REPLACED_THERE: &str =
+pub(crate) const REPLACED_THERE: &str =
     "it has the history that `falconer recover` has replaced with this server's";
 /// The explanation for a peer whose ensemble was rebuilt from the same one as this server's.
-pub const REBUILT_BOTH: &str = "`falconer recover` has rebuilt both from the same ensemble";
+pub(crate) const REBUILT_BOTH: &str = "`falconer recover` has rebuilt both from the same ensemble";
 
 /// Returns the cluster id of an ensemble that is rebuilt from `old`.
 pub fn rebuilt_from(old: u128, random: u128) -> u128 {

@@ -30,7 +30,7 @@ macro_rules! declare_kinds {
                 }
             }
 
-            pub fn priority(self) -> Priority {
+            pub(crate) fn priority(self) -> Priority {
                 match self {
                     $(FrameKind::$name => Priority::$priority,)*
                 }

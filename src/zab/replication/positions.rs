@@ -64,7 +64,7 @@ impl Positions {
     }
 
     /// Returns the last batch end in `epoch`, which may be the base.
-    pub fn last_of(&self, epoch: u32) -> Option<LogPosition> {
+    pub(crate) fn last_of(&self, epoch: u32) -> Option<LogPosition> {
         let i = self.ends.partition_point(|p| p.zxid.epoch() <= epoch);
         let last = *self.ends.get(i.checked_sub(1)?)?;
         (last.zxid.epoch() == epoch).then_some(last)
@@ -93,7 +93,7 @@ impl Positions {
     }
 
     /// Removes entries before `base`, always keeping the last one.
-    pub fn trim(&mut self, base: LogPosition) {
+    pub(crate) fn trim(&mut self, base: LogPosition) {
         while self.ends.len() > 1 && self.ends[0].zxid < base.zxid {
             self.ends.pop_front();
         }

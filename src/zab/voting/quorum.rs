@@ -101,7 +101,7 @@ impl Ensemble {
     }
 
     /// Returns the highest value that a quorum has reached, or the default if there is none.
-    pub fn reached<T: Ord + Copy + Default>(&self, value: impl FnMut(u16) -> T) -> T {
+    pub(crate) fn reached<T: Ord + Copy + Default>(&self, value: impl FnMut(u16) -> T) -> T {
         let values: SmallVec<[T; 7]> = self.voters().map(value).collect();
         let values = values.as_slice();
 

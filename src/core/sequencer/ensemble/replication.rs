@@ -321,7 +321,7 @@ impl Sequencer {
     }
 
     /// Reports that the snapshot is installed and every shard has switched to its state.
-    pub fn installed(&mut self, pointer: SnapshotPointer, now_ms: u64) {
+    pub(crate) fn installed(&mut self, pointer: SnapshotPointer, now_ms: u64) {
         self.cx.in_flight.forwarded.clear();
         self.cx.in_flight.published = pointer.position.zxid;
         self.held.clear();

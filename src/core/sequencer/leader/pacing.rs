@@ -45,7 +45,7 @@ pub(crate) enum ExpiryBacklog {
 impl Sequencer {
     /// Returns when [`Sequencer::tick`] must end the pause after a large transaction, or `u64::MAX`
     /// if there is no pause.
-    pub fn pause_end_ms(&self) -> u64 {
+    pub(crate) fn pause_end_ms(&self) -> u64 {
         if let LargeTxnPacing::Pause { until_ms } = self.cx.pacing {
             until_ms
         } else {

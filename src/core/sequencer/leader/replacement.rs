@@ -14,7 +14,7 @@ use falconer_wire::txn::{Op, Origin};
 
 impl Sequencer {
     /// Drops all session state after the tree was replaced, since the new tree has no sessions.
-    pub fn forget_sessions(&mut self) {
+    pub(crate) fn forget_sessions(&mut self) {
         self.local.end_all(&mut self.cx);
         self.cx.clients.forget_all();
     }

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The location of a session's connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SessionHolder {
+pub(crate) enum SessionHolder {
     /// A shard of this server.
     Shard(u16),
     /// Another server.
@@ -59,7 +59,7 @@ struct KnownLease {
 }
 
 /// The deadlines of a set of sessions. The leader keeps those of all global sessions.
-pub struct SessionDeadlines {
+pub(crate) struct SessionDeadlines {
     timers: IdMap<i64, SessionTimer>,
     queue: BTreeSet<(u64, i64)>,
     /// Per shard, the session time up to which it has drained its sockets.
@@ -76,7 +76,7 @@ pub struct SessionDeadlines {
 impl SessionDeadlines {
     /// `gap_ms`: an event loop pause longer than this does not count toward timeouts. ZooKeeper's
     /// tickTime is a good value.
-    pub fn new(shards: usize, gap_ms: u64) -> SessionDeadlines {
+    pub(crate) fn new(shards: usize, gap_ms: u64) -> SessionDeadlines {
         SessionDeadlines {
             timers: IdMap::default(),
             queue: BTreeSet::new(),
@@ -116,7 +116,7 @@ impl SessionDeadlines {
     }
 
     /// Advances to the real time `now_ms` and returns the session time.
-    pub fn session_time(&mut self, now_ms: u64) -> u64 {
+    pub(crate) fn session_time(&mut self, now_ms: u64) -> u64 {
         let gap = now_ms - self.last_turn_ms.unwrap_or(now_ms);
         if gap > self.gap_ms {
             self.paused_ms += gap;
@@ -126,7 +126,13 @@ impl SessionDeadlines {
     }
 
     /// Starts or restarts a session's timeout.
-    pub fn start(&mut self, session: i64, timeout_ms: i32, holder: SessionHolder, session_ms: u64) {
+    pub(crate) fn start(
+        &mut self,
+        session: i64,
+        timeout_ms: i32,
+        holder: SessionHolder,
+        session_ms: u64,
+    ) {
         self.remove(session);
         let timeout_ms = timeout_ms.max(0) as u64;
         let deadline_ms = session_ms + timeout_ms;
@@ -158,7 +164,7 @@ impl SessionDeadlines {
 
     /// Extends the deadline of an active session. Unknown sessions have closed in the meantime and
     /// are ignored.
-    pub fn touch(&mut self, session: i64, holder: SessionHolder, session_ms: u64) {
+    pub(crate) fn touch(&mut self, session: i64, holder: SessionHolder, session_ms: u64) {
         let Some(timer) = self.timers.get_mut(&session) else {
             return;
         };
@@ -205,7 +211,7 @@ impl SessionDeadlines {
     }
 
     /// Records that `holder` had drained all its sockets at the real time `at_ms`.
-    pub fn report(&mut self, holder: SessionHolder, at_ms: u64) {
+    pub(crate) fn report(&mut self, holder: SessionHolder, at_ms: u64) {
         let at_ms = at_ms.saturating_sub(self.paused_ms);
         let reported = match holder {
             SessionHolder::Shard(shard) => &mut self.reported_ms[usize::from(shard)],
@@ -233,13 +239,13 @@ impl SessionDeadlines {
     }
 
     /// Returns each session with the real time at which it is due unless it is touched.
-    pub fn all(&self) -> impl Iterator<Item = (i64, u64)> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = (i64, u64)> {
         self.timers
             .iter()
             .map(|(session, timer)| (*session, timer.deadline_ms + self.paused_ms))
     }
 
-    pub fn remove(&mut self, session: i64) {
+    pub(crate) fn remove(&mut self, session: i64) {
         if let Some(timer) = self.timers.remove(&session) {
             self.queue.remove(&(timer.queued_ms, session));
         }
@@ -247,7 +253,7 @@ impl SessionDeadlines {
 
     /// Returns a session that is due at session time `session_ms`. It is returned again until it is
     /// removed. `is_linked`: whether a server currently follows this one.
-    pub fn due(&mut self, session_ms: u64, is_linked: impl Fn(u16) -> bool) -> Option<i64> {
+    pub(crate) fn due(&mut self, session_ms: u64, is_linked: impl Fn(u16) -> bool) -> Option<i64> {
         self.first_due(session_ms, session_ms, |deadlines, timer| {
             deadlines.drained_ms(timer.holder, session_ms, &is_linked) >= timer.deadline_ms
         })

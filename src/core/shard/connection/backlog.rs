@@ -25,25 +25,25 @@ pub struct OutputBacklog {
 }
 
 impl OutputBacklog {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.parts.is_empty()
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Returns whether any placeholder is unfilled.
-    pub fn has_placeholder(&self) -> bool {
+    pub(crate) fn has_placeholder(&self) -> bool {
         self.placeholders > 0
     }
 
     /// Returns whether [`OutputBacklog::take`] would return data.
-    pub fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         matches!(self.parts.front(), Some(Some(_)))
     }
 
-    pub fn push(&mut self, part: OutputPart) {
+    pub(crate) fn push(&mut self, part: OutputPart) {
         match &part {
             Some(bytes) if bytes.is_empty() => return,
             Some(bytes) => self.bytes += bytes.len(),
@@ -53,7 +53,7 @@ impl OutputBacklog {
     }
 
     /// Fills the first placeholder.
-    pub fn fill(&mut self, reply: Vec<u8>) {
+    pub(crate) fn fill(&mut self, reply: Vec<u8>) {
         self.placeholders -= 1;
         self.bytes += reply.len();
         *self
@@ -64,7 +64,7 @@ impl OutputBacklog {
     }
 
     /// Drops the first placeholder and everything after it.
-    pub fn truncate_at_placeholder(&mut self) {
+    pub(crate) fn truncate_at_placeholder(&mut self) {
         while self.has_placeholder() {
             match self
                 .parts
@@ -78,7 +78,7 @@ impl OutputBacklog {
     }
 
     /// Takes the next chunk.
-    pub fn take(&mut self) -> Vec<u8> {
+    pub(crate) fn take(&mut self) -> Vec<u8> {
         let mut chunk = Vec::with_capacity((self.bytes - self.taken_bytes).min(CHUNK_BYTES));
         while chunk.len() < CHUNK_BYTES
             && let Some(Some(part)) = self.parts.front()

@@ -137,7 +137,7 @@ pub struct ConnStats {
 
 /// Returns the length of a four-letter command's argument, judging by the bytes received so far, or
 /// `None` if the four bytes are not a command.
-pub type FourLetterArgLen = fn([u8; 4], &[u8]) -> Option<usize>;
+pub(crate) type FourLetterArgLen = fn([u8; 4], &[u8]) -> Option<usize>;
 
 /// The result of parsing the start of the input.
 #[derive(Debug, PartialEq, Eq)]
@@ -350,7 +350,7 @@ impl ClientConn {
     ///
     /// The responses to held requests already count as output. They cannot wait for the client to
     /// read, because they must not observe the writes queued after them.
-    pub fn may_execute(&self, bounds: &ShardLimits, output_bytes: usize) -> bool {
+    pub(crate) fn may_execute(&self, bounds: &ShardLimits, output_bytes: usize) -> bool {
         !self.is_verifying_token()
             && !self.backlog.has_placeholder()
             && self.replay != ReplayPhase::Running
@@ -483,7 +483,7 @@ impl ClientConn {
     }
 
     /// Appends a withheld response to the output.
-    pub fn release(&mut self, reply: &[u8]) {
+    pub(crate) fn release(&mut self, reply: &[u8]) {
         self.withheld_bytes -= reply.len();
         self.output.extend_from_slice(reply);
     }
@@ -494,7 +494,7 @@ impl ClientConn {
     }
 
     /// Discards all input and pending requests.
-    pub fn drop_requests(&mut self) {
+    pub(crate) fn drop_requests(&mut self) {
         self.withheld_bytes = 0;
         self.pending.clear();
         self.ordered_work = 0;
@@ -538,7 +538,7 @@ impl ClientConn {
     }
 
     /// Appends a watch event. Large bursts move to the backlog, to be sent in chunks.
-    pub fn add_event(&mut self, frame: &[u8]) {
+    pub(crate) fn add_event(&mut self, frame: &[u8]) {
         if self.output.len() + frame.len() > CHUNK_BYTES {
             self.backlog.push(Some(std::mem::take(&mut self.output)));
         }
@@ -561,12 +561,12 @@ impl ClientConn {
     }
 
     /// Returns whether the oldest pending request is a held one.
-    pub fn is_held_next(&self) -> bool {
+    pub(crate) fn is_held_next(&self) -> bool {
         matches!(self.pending.front(), Some(QueuedRequest::Held { .. }))
     }
 
     /// Returns whether the oldest pending request is closeSession.
-    pub fn is_close_next(&self) -> bool {
+    pub(crate) fn is_close_next(&self) -> bool {
         matches!(
             self.pending.front(),
             Some(QueuedRequest::Submitted(SubmittedRequest {
@@ -577,7 +577,7 @@ impl ClientConn {
     }
 
     /// Returns whether there is output to send now and no flush is queued or in flight.
-    pub fn wants_flush(&self) -> bool {
+    pub(crate) fn wants_flush(&self) -> bool {
         let has_output = if self.backlog.is_empty() {
             !self.output.is_empty()
         } else {
@@ -629,14 +629,14 @@ impl ClientConn {
     }
 
     /// Returns the estimated size of the responses to held requests.
-    pub fn held_reply_bytes(&self) -> usize {
+    pub(crate) fn held_reply_bytes(&self) -> usize {
         self.held_reply_bytes
     }
 
     /// Returns `Some(true)` to pause receiving, `Some(false)` to resume and `None` for no change.
     /// Call after executing everything possible: if `may_execute` is still true, the input is at
     /// most a partial frame, whose remainder must be received.
-    pub fn pause_change(&mut self, may_execute: bool) -> Option<bool> {
+    pub(crate) fn pause_change(&mut self, may_execute: bool) -> Option<bool> {
         let change = if self.paused {
             (may_execute || self.unparsed() < INPUT_SLACK_BYTES / 2).then_some(false)
         } else {
@@ -659,15 +659,8 @@ impl ClientConn {
         });
     }
 
-    /// Pops the oldest pending request if it is a held one. Returns its frame, identities and
+    /// Pops the oldest pending request into `frame` if it is a held one. Returns its identities and
     /// arrival time.
-    pub fn next_held(&mut self) -> Option<(Vec<u8>, Rc<Identities>, u64)> {
-        let mut frame = Vec::new();
-        self.next_held_into(&mut frame)
-            .map(|(ids, at_us)| (frame, ids, at_us))
-    }
-
-    /// Like [`ClientConn::next_held`], but replaces the contents of `frame`.
     pub(crate) fn next_held_into(&mut self, frame: &mut Vec<u8>) -> Option<(Rc<Identities>, u64)> {
         let head = self
             .pending
@@ -688,7 +681,7 @@ impl ClientConn {
     }
 
     /// Records a submitted request. Its response will contain `echo`.
-    pub fn submitted(&mut self, submitted: SubmittedRequest, echo: &[u8]) {
+    pub(crate) fn submitted(&mut self, submitted: SubmittedRequest, echo: &[u8]) {
         debug_assert_eq!(submitted.echo_bytes, echo.len());
         if !echo.is_empty() {
             self.held.extend(echo);
@@ -697,7 +690,7 @@ impl ClientConn {
     }
 
     /// Takes the held bytes of the request that was just popped from the FIFO.
-    pub fn take_held(&mut self, bytes: usize) -> Vec<u8> {
+    pub(crate) fn take_held(&mut self, bytes: usize) -> Vec<u8> {
         let mut frame = Vec::new();
         self.move_held(bytes, &mut frame);
         frame
@@ -715,7 +708,7 @@ impl ClientConn {
     }
 
     /// Returns the next sequence number, in the format of [`Origin::sequence`].
-    pub fn take_sequence(&mut self) -> u32 {
+    pub(crate) fn take_sequence(&mut self) -> u32 {
         let sequence = self.next_sequence;
         self.next_sequence = (sequence + 1) % Origin::REQUEST_NUMBERS;
         // No response is empty, so this tests for held reads. All of them count, because a read can

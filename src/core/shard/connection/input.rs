@@ -23,15 +23,15 @@ pub struct InputBuffer {
 }
 
 impl InputBuffer {
-    pub fn waiting(&self) -> &[u8] {
+    pub(crate) fn waiting(&self) -> &[u8] {
         &self.bytes[self.consumed..]
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.bytes.len() - self.consumed
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
@@ -47,7 +47,7 @@ impl InputBuffer {
             .map_or(0, |len| u32::from_be_bytes(*len) as usize)
     }
 
-    pub fn add(&mut self, bytes: &[u8]) {
+    pub(crate) fn add(&mut self, bytes: &[u8]) {
         if bytes.len() > self.bytes.spare_capacity_mut().len() {
             self.make_room(bytes.len());
         }
@@ -74,7 +74,7 @@ impl InputBuffer {
     }
 
     /// Consumes the next `used` bytes. Frees the buffer when it becomes empty.
-    pub fn advance(&mut self, used: usize) {
+    pub(crate) fn advance(&mut self, used: usize) {
         self.consumed += used;
         if self.consumed == self.bytes.len() {
             *self = InputBuffer::default();

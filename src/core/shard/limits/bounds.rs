@@ -62,7 +62,7 @@ impl ShardLimits {
     }
 
     /// Returns the output limit of one connection, given the total `queued_bytes` of all.
-    pub fn output_bytes(&self, queued_bytes: u64) -> usize {
+    pub(crate) fn output_bytes(&self, queued_bytes: u64) -> usize {
         if queued_bytes > self.queued_bytes_max as u64 {
             (limits::SMALL_SHARE as usize).min(self.output_bytes_max)
         } else {

@@ -44,19 +44,13 @@ struct LateResponses {
 impl LatencyMeter {
     /// Counts a response in the loop iteration in which its request arrived.
     #[inline]
-    pub fn prompt(&mut self, op: i32) {
+    pub(crate) fn prompt(&mut self, op: i32) {
         let operation = Operation::of(op) as usize;
         self.prompt[operation] += 1;
         self.prompt_operations |= 1 << operation;
     }
 
-    /// Records a response with the given latency.
-    pub fn late(&mut self, op: i32, latency_us: u64) {
-        self.times[Operation::of(op) as usize].record(latency_us);
-    }
-
-    /// Like [`LatencyMeter::late`], but the response may be recorded only by
-    /// [`LatencyMeter::sent`].
+    /// Counts a response with the given latency. It may be recorded only by [`LatencyMeter::sent`].
     #[inline]
     pub(crate) fn count_late(&mut self, op: i32, latency_us: u64) {
         if (self.late.op, self.late.latency_us) != (op, latency_us) {
@@ -78,7 +72,7 @@ impl LatencyMeter {
     }
 
     /// Records a completed write that waited `queue_us` to enter a batch.
-    pub fn written(&mut self, queue_us: u64) {
+    pub(crate) fn written(&mut self, queue_us: u64) {
         if COUNTS {
             if self.queued.0 != queue_us {
                 self.record_queued();
@@ -95,7 +89,7 @@ impl LatencyMeter {
 
     /// Records the stages shared by the batch's writes, which completed in the loop iteration that
     /// began at `now_us`.
-    pub fn passed(&mut self, batch: &BatchTimes, now_us: u64) {
+    pub(crate) fn passed(&mut self, batch: &BatchTimes, now_us: u64) {
         if !COUNTS {
             return;
         }
@@ -118,7 +112,7 @@ impl LatencyMeter {
 
     /// Records that the responses of a loop iteration lasting `iteration_us` have been sent.
     #[inline]
-    pub fn sent(&mut self, iteration_us: u64) {
+    pub(crate) fn sent(&mut self, iteration_us: u64) {
         self.record_late();
         if self.in_iteration > 0 {
             self.stages[WriteStage::Send as usize].record_n(
@@ -137,7 +131,7 @@ impl LatencyMeter {
     }
 
     /// Returns whether [`LatencyMeter::sent`] has anything to record.
-    pub fn has_unsent(&self) -> bool {
+    pub(crate) fn has_unsent(&self) -> bool {
         self.prompt_operations != 0 || self.in_iteration > 0 || self.late.count > 0
     }
 
@@ -162,7 +156,7 @@ mod tests {
     fn read_latency_is_that_of_the_loop_iteration() {
         let mut meter = LatencyMeter::default();
         meter.prompt(opcode::EXISTS);
-        meter.late(opcode::CREATE, 60);
+        meter.count_late(opcode::CREATE, 60);
         assert!(meter.has_unsent());
         meter.sent(9);
         meter.sent(50);

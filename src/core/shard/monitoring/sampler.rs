@@ -92,7 +92,7 @@ impl SlowestRequests {
 
 /// The request sampler of one shard.
 #[derive(Debug)]
-pub struct RequestSampler {
+pub(crate) struct RequestSampler {
     /// The sampling interval, in work. A more expensive request is always sampled, with weight 1.
     interval: u64,
     /// Work units left until the next sample.
@@ -130,13 +130,13 @@ impl Default for RequestSampler {
 impl RequestSampler {
     /// Returns whether a request of this cost can be skipped. Call exactly once per request.
     #[inline]
-    pub fn skips(&mut self, work: u64) -> bool {
+    pub(crate) fn skips(&mut self, work: u64) -> bool {
         self.left -= work as i64;
         self.left > 0 && work < self.cheap
     }
 
     /// For a request that was not skipped, returns its weight if it is to be sampled.
-    pub fn weigh(&mut self, work: u64) -> Option<f64> {
+    pub(crate) fn weigh(&mut self, work: u64) -> Option<f64> {
         if work >= self.interval {
             self.left += work as i64;
             return Some(1.0);
@@ -156,7 +156,7 @@ impl RequestSampler {
     }
 
     /// Stores the sample for which [`RequestSampler::weigh`] returned a weight.
-    pub fn take(&mut self, sample: RequestSample) {
+    pub(crate) fn take(&mut self, sample: RequestSample) {
         self.samples.push(sample);
         if self.samples.len() >= self.full {
             self.interval = (2 * self.interval).min(INTERVAL_MAX);
@@ -166,7 +166,7 @@ impl RequestSampler {
     }
 
     /// Returns whether a read of this cost is among the most expensive so far.
-    pub fn is_expensive(&self, work: u64) -> bool {
+    pub(crate) fn is_expensive(&self, work: u64) -> bool {
         work >= self.expensive_threshold()
     }
 
@@ -181,12 +181,12 @@ impl RequestSampler {
 
     /// Returns whether a write with this latency is among the slowest so far.
     #[inline]
-    pub fn is_slow(&self, us: u64) -> bool {
+    pub(crate) fn is_slow(&self, us: u64) -> bool {
         COUNTS && us > self.writes.floor
     }
 
     /// Keeps a slow request that completed in this loop iteration.
-    pub fn keep(&mut self, request: SlowRequest) {
+    pub(crate) fn keep(&mut self, request: SlowRequest) {
         self.is_open = true;
         if request.operation.is_write() {
             &mut self.writes
@@ -198,12 +198,12 @@ impl RequestSampler {
     }
 
     /// Returns whether [`RequestSampler::sent`] has anything to record.
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.is_open
     }
 
     /// Records that the responses of this loop iteration have been sent.
-    pub fn sent(&mut self, now_us: u64) {
+    pub(crate) fn sent(&mut self, now_us: u64) {
         if std::mem::take(&mut self.is_open) {
             let kept = self
                 .reads
@@ -218,7 +218,7 @@ impl RequestSampler {
 
     /// Takes everything recorded since the last call, except slow requests of the current
     /// iteration.
-    pub fn drain(&mut self) -> (Vec<RequestSample>, Vec<SlowRequest>) {
+    pub(crate) fn drain(&mut self) -> (Vec<RequestSample>, Vec<SlowRequest>) {
         self.interval = (self.target_interval(self.target_interval(f64::MAX)) as u64)
             .clamp(INTERVAL_MIN, INTERVAL_MAX);
         self.full = FULL;
@@ -271,7 +271,7 @@ fn first_string(body: &[u8]) -> &str {
         .unwrap_or_default()
 }
 
-pub fn shortened(text: &str) -> String {
+pub(crate) fn shortened(text: &str) -> String {
     text[..text.floor_char_boundary(PATH_BYTES_MAX)].to_owned()
 }
 

@@ -29,7 +29,7 @@ use std::cell::Cell;
 const RESTORED_WATCHES_FACTOR: usize = 2;
 
 /// The context for serving a read.
-pub struct ReadContext<'a> {
+pub(crate) struct ReadContext<'a> {
     pub state: &'a TreeView,
     pub watches: &'a mut Watches,
     pub listed: &'a mut ReadCache,
@@ -53,7 +53,7 @@ pub struct ReadContext<'a> {
 
 /// What a shard keeps from one read for the next ones.
 #[derive(Default)]
-pub struct ReadCache {
+pub(crate) struct ReadCache {
     children: LastChildList,
     pub(crate) hints: NodeHints,
 }
@@ -88,7 +88,7 @@ const CACHED_LIST_BYTES: std::ops::Range<usize> = 1 << 10..1 << 20;
 
 /// The state of the connection after a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AfterRead {
+pub(crate) enum AfterRead {
     Open,
     Close,
     /// Still open. The request was rejected by a watch limit.
@@ -100,7 +100,7 @@ pub enum AfterRead {
 
 /// An exceeded watch limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct WatchLimit {
+pub(crate) struct WatchLimit {
     pub most: usize,
     pub what: &'static str,
 }
@@ -149,19 +149,7 @@ impl<'a> ReadContext<'a> {
     }
 
     /// Serves a request and appends its response to `out`, after any watch events that must precede
-    /// it.
-    pub fn answer(&mut self, xid: i32, op: i32, body: &[u8], out: &mut Vec<u8>) -> AfterRead {
-        self.serve(
-            &KeeperProfile::default(),
-            xid,
-            op,
-            body,
-            out,
-            &mut DeniedReads::default(),
-        )
-    }
-
-    /// Like [`ReadContext::answer`], and adds the reads that an ACL denies to `denied`.
+    /// it. Adds the reads that an ACL denies to `denied`.
     pub(crate) fn serve(
         &mut self,
         keeper: &KeeperProfile,
@@ -224,7 +212,7 @@ impl<'a> ReadContext<'a> {
     }
 
     /// Returns the cost of the read, given the size of its response.
-    pub fn work(&self, reply_bytes: usize) -> u64 {
+    pub(crate) fn work(&self, reply_bytes: usize) -> u64 {
         reply_bytes as u64 + self.verdicts.compared() as u64 * cost::ACL_ENTRY + self.spent.get()
     }
 
@@ -243,7 +231,7 @@ impl<'a> ReadContext<'a> {
 
     /// Returns the limit that the request's watches could exceed; watches that already exist are
     /// counted again. When the total is exceeded, a connection may still have a few.
-    pub fn too_many_watches(&self, request: &Request<'_>) -> Option<WatchLimit> {
+    pub(crate) fn too_many_watches(&self, request: &Request<'_>) -> Option<WatchLimit> {
         let (count, bytes) = watches_requested(request);
         let is_restoring = matches!(request, Request::SetWatches(_) | Request::SetWatches2(_));
         let factor = if is_restoring {
@@ -642,13 +630,6 @@ impl<'a> ReadContext<'a> {
         }
     }
 
-    /// Restores a watch after a reconnect: fires it at once if the node has changed, and otherwise
-    /// sets it again. As with any event, a client that may not read the node is not notified and
-    /// loses the watch. ZooKeeper does notify it.
-    pub fn set_watch(&mut self, list: WatchList, path: &str, seen: i64, out: &mut Vec<u8>) {
-        self.restore_watch(list, path, seen, out, &mut DeniedReads::default());
-    }
-
     /// Like [`ReadContext::set_watch`], and adds the path to `denied` if an ACL withholds its
     /// event.
     pub(crate) fn restore_watch(
@@ -749,7 +730,14 @@ mod tests {
             let mut body = Vec::new();
             let mut out = Vec::new();
             request.encode(&mut body);
-            let after = reads.answer(1, request.opcode(), &body, &mut out);
+            let after = reads.serve(
+                &KeeperProfile::default(),
+                1,
+                request.opcode(),
+                &body,
+                &mut out,
+                &mut DeniedReads::default(),
+            );
             assert_ne!(after, AfterRead::Close);
             (
                 ReplyHeader::decode(&mut JuteReader::new(&out[4..]))

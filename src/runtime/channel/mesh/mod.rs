@@ -37,7 +37,7 @@ const PEEK_PREFETCH_BYTES: u64 = 8 << 10;
 /// A core's sleep flag. The consumer calls `announce`, checks its queues once more and only then
 /// waits; the producer publishes and then calls `claim`. Both write the flag, so they are totally
 /// ordered: either the consumer sees the published data, or the producer sees the announcement.
-pub struct SleepFlag(Padded<AtomicU32>);
+pub(crate) struct SleepFlag(Padded<AtomicU32>);
 
 impl Default for SleepFlag {
     fn default() -> SleepFlag {
@@ -47,14 +47,14 @@ impl Default for SleepFlag {
 
 impl SleepFlag {
     /// Announces that the consumer is about to sleep. It must check its queues again afterwards.
-    pub fn announce(&self) {
+    pub(crate) fn announce(&self) {
         self.0.0.swap(1, Ordering::AcqRel);
         // Pairs with the fence of a `Broadcast`.
         fence(Ordering::SeqCst);
     }
 
     /// Records that the consumer is awake.
-    pub fn awake(&self) {
+    pub(crate) fn awake(&self) {
         self.0.0.swap(0, Ordering::AcqRel);
     }
 
@@ -67,7 +67,7 @@ impl SleepFlag {
 
     /// Called by the producer after publishing. Returns true if the consumer is asleep and this
     /// producer must wake it.
-    pub fn claim(&self) -> bool {
+    pub(crate) fn claim(&self) -> bool {
         self.0.0.swap(0, Ordering::AcqRel) == 1
     }
 }
@@ -170,20 +170,20 @@ unsafe impl Send for ByteRing {}
 unsafe impl Sync for ByteRing {}
 
 /// The producer end of a byte ring.
-pub struct ByteProducer {
+pub(crate) struct ByteProducer {
     ring: Arc<ByteRing>,
     written: u64,
     read_seen: u64,
 }
 
 /// The consumer end of a byte ring.
-pub struct ByteConsumer {
+pub(crate) struct ByteConsumer {
     ring: Arc<ByteRing>,
     read: u64,
 }
 
 /// Creates a ring of `capacity` bytes, which must be a power of two and at least 64.
-pub fn byte_ring(capacity: usize) -> (ByteProducer, ByteConsumer) {
+pub(crate) fn byte_ring(capacity: usize) -> (ByteProducer, ByteConsumer) {
     assert!(
         capacity.is_power_of_two() && capacity >= 64,
         "a ring's capacity is a power of two"
@@ -213,7 +213,7 @@ impl ByteProducer {
     /// Moves as many whole records as fit from the front of `records` into the ring and publishes
     /// them together. Each record is prefixed with its length as a little-endian u32. Returns the
     /// number moved; the rest stay in `records`.
-    pub fn push_all(&mut self, records: &mut Vec<u8>) -> usize {
+    pub(crate) fn push_all(&mut self, records: &mut Vec<u8>) -> usize {
         let mut used = 0;
         let mut count = 0;
         self.wrap_early(records.len());
@@ -338,13 +338,13 @@ enum ByteRingEntry<R> {
 
 impl ByteConsumer {
     /// Returns true if there are published records that have not been read.
-    pub fn has_pending(&self) -> bool {
+    pub(crate) fn has_pending(&self) -> bool {
         self.ring.written.0.load(Ordering::Acquire) != self.read
     }
 
     /// Passes up to `max` records to `f`, in order, until it returns false (that record counts as
     /// read). Returns the number read.
-    pub fn drain(&mut self, max: usize, mut f: impl FnMut(&[u8]) -> bool) -> usize {
+    pub(crate) fn drain(&mut self, max: usize, mut f: impl FnMut(&[u8]) -> bool) -> usize {
         let written = self.ring.written.0.load(Ordering::Acquire);
         let start = self.read;
         let mut count = 0;
@@ -362,7 +362,7 @@ impl ByteConsumer {
     }
 
     /// Passes up to `max` upcoming records to `see` without consuming them. Skips large records.
-    pub fn peek(&self, max: usize, mut see: impl FnMut(&[u8])) {
+    pub(crate) fn peek(&self, max: usize, mut see: impl FnMut(&[u8])) {
         let mut position = self.read;
         let written = self.ring.written.0.load(Ordering::Acquire);
         // Each record's length leads to the next, so without this their cache misses would not
@@ -449,20 +449,20 @@ unsafe impl<T: Send> Send for SlotRing<T> {}
 unsafe impl<T: Send> Sync for SlotRing<T> {}
 
 /// The producer end of a slot ring.
-pub struct SlotProducer<T> {
+pub(crate) struct SlotProducer<T> {
     ring: Arc<SlotRing<T>>,
     written: u64,
     read_seen: u64,
 }
 
 /// The consumer end of a slot ring.
-pub struct SlotConsumer<T> {
+pub(crate) struct SlotConsumer<T> {
     ring: Arc<SlotRing<T>>,
     read: u64,
 }
 
 /// Creates a ring of `slots` values, which must be a power of two.
-pub fn slot_ring<T: Copy + Send>(slots: usize) -> (SlotProducer<T>, SlotConsumer<T>) {
+pub(crate) fn slot_ring<T: Copy + Send>(slots: usize) -> (SlotProducer<T>, SlotConsumer<T>) {
     assert!(
         slots.is_power_of_two(),
         "a ring's capacity is a power of two"
@@ -497,7 +497,7 @@ fn with_slot<T, R>(
 
 impl<T: Copy + Send> SlotProducer<T> {
     /// Writes a value without publishing it. Returns the value if the ring is full.
-    pub fn push(&mut self, value: T) -> Result<(), T> {
+    pub(crate) fn push(&mut self, value: T) -> Result<(), T> {
         let slots = self.ring.slots.len() as u64;
         if self.written - self.read_seen == slots {
             self.read_seen = self.ring.read.0.load(Ordering::Acquire);
@@ -515,19 +515,19 @@ impl<T: Copy + Send> SlotProducer<T> {
     }
 
     /// Makes everything pushed so far visible to the consumer.
-    pub fn publish(&mut self) {
+    pub(crate) fn publish(&mut self) {
         self.ring.written.0.store(self.written, Ordering::Release);
     }
 }
 
 impl<T: Copy + Send> SlotConsumer<T> {
     /// Returns true if there are published values that have not been read.
-    pub fn has_pending(&self) -> bool {
+    pub(crate) fn has_pending(&self) -> bool {
         self.ring.written.0.load(Ordering::Acquire) != self.read
     }
 
     /// Passes all published values to `f`, in order.
-    pub fn drain(&mut self, mut f: impl FnMut(T)) {
+    pub(crate) fn drain(&mut self, mut f: impl FnMut(T)) {
         let written = self.ring.written.0.load(Ordering::Acquire);
         if written == self.read {
             return;

@@ -166,13 +166,13 @@ impl FileDisk {
     }
 
     /// Returns true if the `initialize` file exists. As in ZooKeeper, it marks the ensemble as new.
-    pub fn has_initialize_file(&self) -> bool {
+    pub(crate) fn has_initialize_file(&self) -> bool {
         self.data_dir().contains(INITIALIZE)
     }
 
     /// Removes the `initialize` file, so that a disk that is emptied later does not bootstrap
     /// again.
-    pub fn forget_new(&self) -> Result<(), FilesError> {
+    pub(crate) fn forget_new(&self) -> Result<(), FilesError> {
         self.data_dir()
             .remove_file(INITIALIZE)
             .map_err(|error| io_error_at(&self.data.path().join(INITIALIZE), error))

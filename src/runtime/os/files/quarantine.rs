@@ -72,7 +72,7 @@ fn create_staging(dir: &Directory) -> Result<Directory, FilesError> {
 impl FileDisk {
     /// Moves the data files into a new quarantine directory and returns its path. Completes a move
     /// that a crash interrupted. Deletes the earlier quarantine directories that exceed the limit.
-    pub fn quarantine(&self) -> Result<PathBuf, FilesError> {
+    pub(crate) fn quarantine(&self) -> Result<PathBuf, FilesError> {
         let earlier: BTreeSet<u32> = self
             .quarantine_dirs()
             .filter_map(|path| quarantine_number(&path))
@@ -147,20 +147,20 @@ impl FileDisk {
     }
 
     /// Marks the data files for quarantine at the next start.
-    pub fn condemn(&self) -> Result<(), FilesError> {
+    pub(crate) fn condemn(&self) -> Result<(), FilesError> {
         let dir = self.data_dir();
         create_staging(&dir)?;
         dir.sync().map_err(|error| io_error_at(dir.path(), error))
     }
 
     /// Returns true if a quarantine was requested or interrupted and has not completed.
-    pub fn is_quarantine_pending(&self) -> bool {
+    pub(crate) fn is_quarantine_pending(&self) -> bool {
         self.locked_dirs()
             .any(|dir| dir.get().contains(QUARANTINE_STAGING))
     }
 
     /// Returns true if a quarantine directory exists, which means that this server has had data.
-    pub fn has_quarantine(&self) -> bool {
+    pub(crate) fn has_quarantine(&self) -> bool {
         self.quarantine_dirs()
             .any(|path| !path.ends_with(QUARANTINE_STAGING))
     }

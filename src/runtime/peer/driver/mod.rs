@@ -78,7 +78,7 @@ struct PeerConn {
 }
 
 /// The established links to all peers.
-pub struct PeerLinkDriver {
+pub(crate) struct PeerLinkDriver {
     links: PeerConnector,
     conns: Slab<PeerConn>,
     /// Index of each peer's current link.
@@ -104,7 +104,7 @@ pub struct PeerLinkDriver {
 }
 
 impl PeerLinkDriver {
-    pub fn new(links: PeerConnector) -> PeerLinkDriver {
+    pub(crate) fn new(links: PeerConnector) -> PeerLinkDriver {
         let silence_ms = links.silence_ms();
         PeerLinkDriver {
             links,
@@ -142,7 +142,7 @@ impl PeerLinkDriver {
 
     /// Adds a link, replacing a previous one with the same process. Drops it if another process has
     /// a link as that peer.
-    pub fn add(&mut self, link: PeerLink) {
+    pub(crate) fn add(&mut self, link: PeerLink) {
         let PeerLink {
             peer,
             version,
@@ -202,7 +202,7 @@ impl PeerLinkDriver {
 
     /// Queues a message for `peer`. Drops it if there is no link or its `Up` event is unconsumed,
     /// since it was meant for an earlier link.
-    pub fn send(&mut self, peer: u16, message: EncodedPeerMessage) {
+    pub(crate) fn send(&mut self, peer: u16, message: EncodedPeerMessage) {
         self.enqueue(peer, |queue| queue.push(message));
     }
 
@@ -258,7 +258,7 @@ impl PeerLinkDriver {
     }
 
     /// Closes the link and discards its unconsumed messages.
-    pub fn disconnect(&mut self, peer: u16, why: &str) {
+    pub(crate) fn disconnect(&mut self, peer: u16, why: &str) {
         let Some(&index) = self.current.get(&peer) else {
             return;
         };
@@ -269,7 +269,7 @@ impl PeerLinkDriver {
     }
 
     /// Handles the completion of an operation on a link.
-    pub fn handle(&mut self, event: IoEvent) {
+    pub(crate) fn handle(&mut self, event: IoEvent) {
         match event {
             IoEvent::LinkReceived { token, .. } if self.conn(token).is_tls_in_use() => {
                 self.conn(token).deferred_receive = Some(event);
@@ -362,7 +362,7 @@ impl PeerLinkDriver {
 
     /// Returns the next event. An `Up` that follows a `Down` of the same peer is held until the
     /// next iteration.
-    pub fn next_news(&mut self) -> Option<PeerEvent> {
+    pub(crate) fn next_news(&mut self) -> Option<PeerEvent> {
         let went_down = &mut self.down_this_iteration;
         let event = self.events.pop_front_if(
             |event| !matches!(event, PeerEvent::Up { peer, .. } if went_down.contains(peer)),
@@ -409,7 +409,7 @@ impl PeerLinkDriver {
     }
 
     /// Returns true if there are unconsumed events.
-    pub fn has_pending(&self) -> bool {
+    pub(crate) fn has_pending(&self) -> bool {
         !self.events.is_empty()
     }
 
@@ -417,7 +417,7 @@ impl PeerLinkDriver {
 
     /// Starts sends and receives, pings idle links and closes silent ones. Call at the end of an
     /// iteration, after events are consumed and messages are queued.
-    pub fn tick(&mut self, ring: &mut IoRing, now_ms: u64) {
+    pub(crate) fn tick(&mut self, ring: &mut IoRing, now_ms: u64) {
         // Time during which this core was stalled does not count as a peer's silence.
         let slept_ms = now_ms.saturating_sub(self.now_ms);
         let forgiven_ms = if slept_ms > self.silence_ms / 2 {
@@ -580,7 +580,7 @@ impl PeerLinkDriver {
     }
 
     /// Returns the time by which [`PeerLinkDriver::tick`] must run again.
-    pub fn deadline_ms(&self) -> u64 {
+    pub(crate) fn deadline_ms(&self) -> u64 {
         self.open_links().fold(u64::MAX, |first_ms, conn| {
             first_ms.min(self.deadline_of(conn))
         })
@@ -607,7 +607,7 @@ impl PeerLinkDriver {
     }
 
     /// Returns the IP addresses of the connected peers.
-    pub fn addresses(&self) -> Vec<IpAddr> {
+    pub(crate) fn addresses(&self) -> Vec<IpAddr> {
         let address = |index: &usize| {
             SockRef::from(&*self.conns[*index].socket)
                 .peer_addr()
@@ -622,7 +622,7 @@ impl PeerLinkDriver {
     }
 
     /// Replaces the set of peers to maintain links with.
-    pub fn keep(&self, peers: Vec<PeerAddress>) -> std::io::Result<()> {
+    pub(crate) fn keep(&self, peers: Vec<PeerAddress>) -> std::io::Result<()> {
         self.links
             .keep(peers, |peer| self.current.contains_key(&peer))
     }

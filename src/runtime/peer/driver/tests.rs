@@ -70,6 +70,7 @@ fn core(host: IoBackend, server: u16) -> PeerTestCore {
             version: 1,
         })),
         |_| {},
+        |_, _| (),
     )
     .unwrap();
     let ring = IoRing::new(host, Arc::new(Waker::new().unwrap()), 4, 4096).unwrap();
@@ -199,7 +200,6 @@ fn link(peer: u16, socket: TcpStream, keys: SessionKeys) -> PeerLink {
         keys,
         tls: None,
         run_id: 1,
-        cluster: 1,
     }
 }
 

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::SystemTime;
 
 /// This server's peer secret and peer TLS configuration.
-pub struct PeerCredentials {
+pub(crate) struct PeerCredentials {
     pub secret: PeerSecretKey,
     /// `None` if there is neither a secret nor a certificate; links are then plain text.
     pub tls: Option<PeerTlsConfig>,
@@ -18,7 +18,7 @@ pub struct PeerCredentials {
 
 impl PeerCredentials {
     /// Creates credentials without configured certificates.
-    pub fn of_secret(secret: Option<PeerSecretKey>) -> PeerCredentials {
+    pub(crate) fn of_secret(secret: Option<PeerSecretKey>) -> PeerCredentials {
         let tls = secret.is_some().then(PeerTlsConfig::without_certificates);
         PeerCredentials {
             secret: secret.unwrap_or_else(PeerSecretKey::none),
@@ -52,7 +52,7 @@ impl PeerCredentials {
     }
 
     /// Returns true if peers must know the secret or present a trusted certificate.
-    pub fn authenticate(&self) -> bool {
+    pub(crate) fn authenticate(&self) -> bool {
         self.secret.is_shared() || self.tls.as_ref().is_some_and(PeerTlsConfig::vouches)
     }
 
@@ -64,7 +64,7 @@ impl PeerCredentials {
 
     /// Verifies the certificate of `channel` against `peers` and returns the result with the
     /// channel binding.
-    pub fn within<'a>(
+    pub(crate) fn within<'a>(
         &self,
         channel: &PeerTlsSession,
         peers: impl Iterator<Item = &'a PeerAddress>,
@@ -85,7 +85,7 @@ impl PeerCredentials {
 }
 
 /// The current credentials, shared between threads.
-pub struct SharedPeerCredentials(Mutex<Loaded>);
+pub(crate) struct SharedPeerCredentials(Mutex<Loaded>);
 
 struct Loaded {
     credentials: Arc<PeerCredentials>,
@@ -93,7 +93,7 @@ struct Loaded {
 }
 
 impl SharedPeerCredentials {
-    pub fn new(credentials: PeerCredentials) -> Arc<SharedPeerCredentials> {
+    pub(crate) fn new(credentials: PeerCredentials) -> Arc<SharedPeerCredentials> {
         Arc::new(SharedPeerCredentials(Mutex::new(Loaded {
             credentials: Arc::new(credentials),
             fingerprints: None,
@@ -104,7 +104,7 @@ impl SharedPeerCredentials {
         self.0.lock().expect("lock is not poisoned")
     }
 
-    pub fn set(&self, credentials: PeerCredentials) {
+    pub(crate) fn set(&self, credentials: PeerCredentials) {
         self.loaded().credentials = Arc::new(credentials);
     }
 
@@ -119,7 +119,7 @@ impl SharedPeerCredentials {
         self.loaded().fingerprints
     }
 
-    pub fn get(&self) -> Arc<PeerCredentials> {
+    pub(crate) fn get(&self) -> Arc<PeerCredentials> {
         self.loaded().credentials.clone()
     }
 }

@@ -19,7 +19,7 @@ const INCOMING_MAX: usize = 100;
 
 /// The source of a failure.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum LinkFailureSource {
+pub(crate) enum LinkFailureSource {
     /// A peer that this server dialled.
     Server(u16),
     /// An incoming connection from this address.
@@ -30,7 +30,7 @@ pub enum LinkFailureSource {
 
 /// The kind of a failure.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum LinkFailureKind {
+pub(crate) enum LinkFailureKind {
     Refused(Discriminant<HandshakeRefusal>),
     Certificate(BadCertificate),
     Failed(Discriminant<LinkFailure>),
@@ -56,11 +56,11 @@ impl From<&LinkFailure> for LinkFailureKind {
 
 /// The time at which each source and kind was last logged.
 #[derive(Default)]
-pub struct LinkFailureThrottle(HashMap<(LinkFailureSource, LinkFailureKind), Instant>);
+pub(crate) struct LinkFailureThrottle(HashMap<(LinkFailureSource, LinkFailureKind), Instant>);
 
 impl LinkFailureThrottle {
     /// Returns true if the failure should be logged, and records it.
-    pub fn is_due(
+    pub(crate) fn is_due(
         &mut self,
         about: LinkFailureSource,
         kind: LinkFailureKind,
@@ -84,7 +84,7 @@ impl LinkFailureThrottle {
     }
 
     /// Resets the limits of a source after a successful connection.
-    pub fn forget(&mut self, about: LinkFailureSource) {
+    pub(crate) fn forget(&mut self, about: LinkFailureSource) {
         self.0.retain(|(of, _), _| *of != about);
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 /// The reason why a link was not established.
 #[derive(Debug, thiserror::Error)]
-pub enum LinkFailure {
+pub(crate) enum LinkFailure {
     #[error("{0}")]
     Refused(#[from] HandshakeRefusal),
     #[error("it closed the connection during the handshake")]

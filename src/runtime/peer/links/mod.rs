@@ -25,15 +25,15 @@ use super::fingerprints::SecretFingerprints;
 use crate::os::listener::{ListenError, TcpListenSocket};
 pub(crate) use admission::LinkAdmission;
 use conflicts::IdConflicts;
-pub use credentials::{PeerCredentials, SharedPeerCredentials};
+pub(crate) use credentials::{PeerCredentials, SharedPeerCredentials};
 use dial::DiallerEvent;
-pub use failure_log::{LinkFailureKind, LinkFailureSource, LinkFailureThrottle};
+pub(crate) use failure_log::{LinkFailureKind, LinkFailureSource, LinkFailureThrottle};
 use falconer_admin::obstacles::{DuplicateId, RefusedPeer};
 use falconer_auth::tls::{BadCertificate, PeerTlsSession};
 use falconer_core::pipeline::new_data_dir::EPOCH_JUMP;
 use falconer_wire::link_version;
 use falconer_wire::zxid::Zxid;
-pub use falconer_zab::peer::PeerAddress;
+pub(crate) use falconer_zab::peer::PeerAddress;
 use falconer_zab::peer::{
     HandshakeRefusal, PeerHandshake, PeerHello, ReplicationView, Roster, SessionKeys,
 };
@@ -53,7 +53,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 const HANDSHAKE_TIMEOUT_MAX: Duration = Duration::from_secs(16);
 
 /// An authenticated connection to a peer.
-pub struct PeerLink {
+pub(crate) struct PeerLink {
     pub peer: u16,
     pub socket: OwnedFd,
     pub keys: SessionKeys,
@@ -61,14 +61,12 @@ pub struct PeerLink {
     pub tls: Option<Box<PeerTlsSession>>,
     /// Differs after every restart of the peer.
     pub run_id: u128,
-    /// The cluster id that the peer reported.
-    pub cluster: u128,
     /// The peer's link version.
     pub version: u16,
 }
 
 /// Configuration of [`PeerConnector`].
-pub struct PeerConnectorConfig {
+pub(crate) struct PeerConnectorConfig {
     pub server: u16,
     pub run_id: u128,
     /// At least one address.
@@ -112,11 +110,11 @@ fn describe_listen_error(error: &ListenError) -> String {
 }
 
 /// The changing part of this server's [`PeerHello`], shared with the handshake threads.
-pub struct SharedClusterState(Mutex<DurableClusterState>);
+pub(crate) struct SharedClusterState(Mutex<DurableClusterState>);
 
 /// This server's current durable state.
 #[derive(Clone, Copy)]
-pub struct DurableClusterState {
+pub(crate) struct DurableClusterState {
     /// Changes when the server joins a cluster.
     pub cluster: u128,
     pub has_history: bool,
@@ -125,11 +123,11 @@ pub struct DurableClusterState {
 }
 
 impl SharedClusterState {
-    pub fn new(state: DurableClusterState) -> SharedClusterState {
+    pub(crate) fn new(state: DurableClusterState) -> SharedClusterState {
         SharedClusterState(Mutex::new(state))
     }
 
-    pub fn set(&self, state: DurableClusterState) {
+    pub(crate) fn set(&self, state: DurableClusterState) {
         *self.0.lock().expect("lock is not poisoned") = state;
     }
 
@@ -298,14 +296,13 @@ impl ConnectorState {
             keys: established.keys,
             tls: tls.map(Box::new),
             run_id: peer.run_id,
-            cluster: peer.cluster,
             version: peer.reads,
         });
     }
 }
 
 /// Owns the threads that establish peer links. Dropping it stops them.
-pub struct PeerConnector {
+pub(crate) struct PeerConnector {
     shared: Arc<ConnectorState>,
     listeners: Vec<Arc<TcpListenSocket>>,
     listening: Vec<thread::JoinHandle<()>>,
@@ -313,18 +310,9 @@ pub struct PeerConnector {
 
 impl PeerConnector {
     /// Starts listening and dialling. `established` may be called on any thread. A new link
-    /// replaces an existing one with the same process, which has abandoned it.
-    pub fn start(
-        config: PeerConnectorConfig,
-        identity: Arc<SharedClusterState>,
-        established: impl Fn(PeerLink) + Send + Sync + 'static,
-    ) -> Result<PeerConnector, PeerConnectorError> {
-        PeerConnector::start_with_fence(config, identity, established, |_, _| ())
-    }
-
-    /// Like [`PeerConnector::start`]. `superseded` gets this server's cluster id, and a peer that
-    /// has proved that its ensemble supersedes that one.
-    pub(crate) fn start_with_fence(
+    /// replaces an existing one with the same process, which has abandoned it. `superseded` gets
+    /// this server's cluster id, and a peer that has proved that its ensemble supersedes that one.
+    pub(crate) fn start(
         config: PeerConnectorConfig,
         identity: Arc<SharedClusterState>,
         established: impl Fn(PeerLink) + Send + Sync + 'static,
@@ -395,7 +383,11 @@ impl PeerConnector {
 
     /// Sets the peers of the committed membership. Removed peers are no longer dialled, but keep
     /// their open links. `has_link` reports whether a peer is currently connected.
-    pub fn keep(&self, peers: Vec<PeerAddress>, has_link: impl Fn(u16) -> bool) -> io::Result<()> {
+    pub(crate) fn keep(
+        &self,
+        peers: Vec<PeerAddress>,
+        has_link: impl Fn(u16) -> bool,
+    ) -> io::Result<()> {
         self.shared.roster().set_members(peers);
         self.apply_roster(has_link)
     }
@@ -470,17 +462,18 @@ impl PeerConnector {
     }
 
     /// Returns the first listening address, including a port assigned by the kernel.
-    pub fn address(&self) -> SocketAddr {
+    #[cfg(test)]
+    pub(crate) fn address(&self) -> SocketAddr {
         self.listeners[0].address()
     }
 
-    pub fn silence_ms(&self) -> u64 {
+    pub(crate) fn silence_ms(&self) -> u64 {
         self.shared.silence.as_millis() as u64
     }
 
     /// Returns true if the credentials differ from `verified_with`, and sets `verified_with` to the
     /// current ones.
-    pub fn have_changed(&self, verified_with: &mut Option<Arc<PeerCredentials>>) -> bool {
+    pub(crate) fn have_changed(&self, verified_with: &mut Option<Arc<PeerCredentials>>) -> bool {
         let now = self.shared.credentials.get();
         let before = verified_with.replace(now.clone());
         before.is_some_and(|before| !Arc::ptr_eq(&before, &now))
@@ -488,7 +481,11 @@ impl PeerConnector {
 
     /// Verifies the certificate of an open link against the current trust store and the address of
     /// `peer`.
-    pub fn reverify(&self, peer: u16, channel: &PeerTlsSession) -> Result<(), BadCertificate> {
+    pub(crate) fn reverify(
+        &self,
+        peer: u16,
+        channel: &PeerTlsSession,
+    ) -> Result<(), BadCertificate> {
         let peers = self.shared.peers();
         let named = peers.iter().filter(|known| known.server == peer);
         let Some(within) = self.shared.credentials.get().within(channel, named) else {
@@ -554,7 +551,7 @@ impl PeerConnector {
     }
 
     /// Reports that the link with `peer` is closed, so that it is dialled again.
-    pub fn lost(&self, peer: u16) {
+    pub(crate) fn lost(&self, peer: u16) {
         self.shared.conflicts().holders.on_link_down(peer);
         self.shared.notify_dialler(peer, DiallerEvent::Lost);
     }

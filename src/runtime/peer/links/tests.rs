@@ -18,6 +18,15 @@ struct Server {
     come: mpsc::Receiver<PeerLink>,
 }
 
+/// Starts a connector that ignores superseding ensembles.
+fn start_connector(
+    config: PeerConnectorConfig,
+    identity: Arc<SharedClusterState>,
+    established: impl Fn(PeerLink) + Send + Sync + 'static,
+) -> Result<PeerConnector, PeerConnectorError> {
+    PeerConnector::start(config, identity, established, |_, _| ())
+}
+
 fn cluster_state(cluster: u128, has_history: bool) -> DurableClusterState {
     DurableClusterState {
         cluster,
@@ -49,8 +58,7 @@ fn config(server: u16, peers: &[(u16, u16)], secret: Option<PeerSecretKey>) -> P
 fn start(config: PeerConnectorConfig) -> Server {
     let (sender, come) = mpsc::channel();
     let identity = Arc::new(SharedClusterState::new(cluster_state(CLUSTER, true)));
-    let links =
-        PeerConnector::start(config, identity, move |link| drop(sender.send(link))).unwrap();
+    let links = start_connector(config, identity, move |link| drop(sender.send(link))).unwrap();
     Server { links, come }
 }
 
@@ -156,10 +164,7 @@ fn peers_connect_and_reconnect_after_a_lost_link() {
         for _ in 0..2 {
             let mut at_one = one.link();
             let mut at_two = two.link();
-            assert_eq!(
-                (at_one.peer, at_one.run_id, at_one.cluster),
-                (2, 1002, CLUSTER)
-            );
+            assert_eq!((at_one.peer, at_one.run_id), (2, 1002));
             assert_eq!((at_two.peer, at_two.run_id), (1, 1001));
             assert!(
                 belong_together(&mut at_one, &mut at_two)
@@ -227,7 +232,7 @@ fn a_wrong_secret_or_cluster_is_rejected_and_a_valid_peer_still_connects() {
     let mut other = config(3, &[(1, one.port())], secret("the right one, long enough"));
     other.run_id = 4;
     let (sender, come) = mpsc::channel();
-    let links = PeerConnector::start(
+    let links = start_connector(
         other,
         Arc::new(SharedClusterState::new(cluster_state(CLUSTER + 1, true))),
         move |link| drop(sender.send(link)),
@@ -315,7 +320,7 @@ fn the_secret_can_be_rotated_one_server_at_a_time() {
 fn a_cluster_id_adopted_after_startup_is_enforced() {
     let identity = Arc::new(SharedClusterState::new(cluster_state(0, false)));
     let (sender, come) = mpsc::channel();
-    let links = PeerConnector::start(config(1, &[(2, 1)], None), identity.clone(), move |link| {
+    let links = start_connector(config(1, &[(2, 1)], None), identity.clone(), move |link| {
         drop(sender.send(link))
     })
     .unwrap();
@@ -408,7 +413,7 @@ fn all_addresses_of_a_server_are_tried() {
 fn listening_fails_on_a_wildcard_address_without_a_secret_or_on_a_used_port() {
     let mut open = config(1, &[], None);
     open.listen.push("0.0.0.0:0".parse().unwrap());
-    let refused = PeerConnector::start(
+    let refused = start_connector(
         open,
         Arc::new(SharedClusterState::new(cluster_state(0, false))),
         |_| {},
@@ -420,7 +425,7 @@ fn listening_fails_on_a_wildcard_address_without_a_secret_or_on_a_used_port() {
     let mut taken = config(1, &[], None);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     taken.listen = vec![listener.local_addr().unwrap()];
-    let refused = PeerConnector::start(
+    let refused = start_connector(
         taken,
         Arc::new(SharedClusterState::new(cluster_state(0, false))),
         |_| {},

@@ -159,11 +159,11 @@ impl Epoll {
         })
     }
 
-    pub fn fd(&self) -> RawFd {
+    pub(crate) fn fd(&self) -> RawFd {
         self.waker.fd()
     }
 
-    pub fn wake(&mut self, other: RawFd) {
+    pub(crate) fn wake(&mut self, other: RawFd) {
         let written = rustix::io::write(borrow(other), &1u64.to_ne_bytes());
         assert_eq!(written, Ok(8), "cannot write to the eventfd");
     }
@@ -186,7 +186,7 @@ impl Epoll {
         }
     }
 
-    pub fn cancel_accept(&mut self, listener: RawFd) {
+    pub(crate) fn cancel_accept(&mut self, listener: RawFd) {
         self.end_accept(listener, libc::ECANCELED);
     }
 
@@ -265,7 +265,7 @@ impl Epoll {
         self.start_receiving(CLIENT, socket, token, EpollReceive::Stream);
     }
 
-    pub fn link_receive(&mut self, socket: RawFd, token: SocketToken, room: ReceiveBuffers) {
+    pub(crate) fn link_receive(&mut self, socket: RawFd, token: SocketToken, room: ReceiveBuffers) {
         self.start_receiving(LINK, socket, token, EpollReceive::Room(room));
     }
 
@@ -291,7 +291,7 @@ impl Epoll {
         }
     }
 
-    pub fn cancel_receive(&mut self, token: SocketToken) {
+    pub(crate) fn cancel_receive(&mut self, token: SocketToken) {
         let token = SocketToken::of(token.data(CLIENT));
         let socket = self.sockets[CLIENT as usize]
             .get_mut(token.slot as usize)
@@ -329,7 +329,7 @@ impl Epoll {
         );
     }
 
-    pub fn link_send(&mut self, socket: RawFd, token: SocketToken, pieces: Vec<SendBuffer>) {
+    pub(crate) fn link_send(&mut self, socket: RawFd, token: SocketToken, pieces: Vec<SendBuffer>) {
         let bytes = pieces.iter().map(|piece| piece.bytes().len()).sum();
         self.start_sending(
             LINK,
@@ -364,7 +364,7 @@ impl Epoll {
         self.writer.write(op, target, frame);
     }
 
-    pub fn next_written(&mut self) -> Option<WriteCompletion> {
+    pub(crate) fn next_written(&mut self) -> Option<WriteCompletion> {
         self.writer.next_written()
     }
 
@@ -374,11 +374,11 @@ impl Epoll {
         &self.memory[usize::from(data.buffer) * self.buffer_bytes..][..data.len as usize]
     }
 
-    pub fn bytes_mut(&mut self, data: &mut ReceivedBuffer) -> &mut [u8] {
+    pub(crate) fn bytes_mut(&mut self, data: &mut ReceivedBuffer) -> &mut [u8] {
         &mut self.memory[usize::from(data.buffer) * self.buffer_bytes..][..data.len as usize]
     }
 
-    pub fn recycle(&mut self, data: ReceivedBuffer) {
+    pub(crate) fn recycle(&mut self, data: ReceivedBuffer) {
         self.free.push(data.buffer);
     }
 
@@ -386,7 +386,7 @@ impl Epoll {
 
     /// Polls for readiness. While work is pending it does not block, and it skips every other
     /// `epoll_wait`.
-    pub fn enter(&mut self, wait: Option<Duration>) -> io::Result<()> {
+    pub(crate) fn enter(&mut self, wait: Option<Duration>) -> io::Result<()> {
         let idle = !self.has_completions();
         self.skipped = !idle && !self.skipped;
         if self.skipped {
@@ -567,7 +567,7 @@ impl EpollSocket {
 
 #[cfg(test)]
 impl Epoll {
-    pub fn lent(&self) -> u16 {
+    pub(crate) fn lent(&self) -> u16 {
         (self.memory.len() / self.buffer_bytes - self.free.len()) as u16
     }
 }

@@ -135,7 +135,7 @@ impl Uring {
     }
 
     /// Returns the descriptor through which other rings wake this one.
-    pub fn fd(&self) -> RawFd {
+    pub(crate) fn fd(&self) -> RawFd {
         self.uring.as_raw_fd()
     }
 
@@ -158,7 +158,7 @@ impl Uring {
         self.push(&entry.user_data(ACCEPT << 60 | listener as u64));
     }
 
-    pub fn cancel_accept(&mut self, listener: RawFd) {
+    pub(crate) fn cancel_accept(&mut self, listener: RawFd) {
         self.cancel(ACCEPT << 60 | listener as u64);
     }
 
@@ -167,7 +167,7 @@ impl Uring {
         self.push(&entry.user_data(token.data(RECEIVE)));
     }
 
-    pub fn cancel_receive(&mut self, token: SocketToken) {
+    pub(crate) fn cancel_receive(&mut self, token: SocketToken) {
         self.cancel(token.data(RECEIVE));
     }
 
@@ -268,7 +268,7 @@ impl Uring {
         self.push(&entry);
     }
 
-    pub fn wake(&mut self, other: RawFd) {
+    pub(crate) fn wake(&mut self, other: RawFd) {
         let entry = opcode::MsgRingData::new(Fd(other), 0, WOKEN << 60, None)
             .build()
             .flags(squeue::Flags::SKIP_SUCCESS);
@@ -291,11 +291,11 @@ impl Uring {
         self.provided.bytes(data)
     }
 
-    pub fn bytes_mut(&mut self, data: &mut ReceivedBuffer) -> &mut [u8] {
+    pub(crate) fn bytes_mut(&mut self, data: &mut ReceivedBuffer) -> &mut [u8] {
         self.provided.bytes_mut(data)
     }
 
-    pub fn recycle(&mut self, data: ReceivedBuffer) {
+    pub(crate) fn recycle(&mut self, data: ReceivedBuffer) {
         self.provided.recycle(data);
     }
 
@@ -311,7 +311,7 @@ impl Uring {
         !self.uring.completion().is_empty()
     }
 
-    pub fn enter(&mut self, wait: Option<Duration>) -> io::Result<()> {
+    pub(crate) fn enter(&mut self, wait: Option<Duration>) -> io::Result<()> {
         self.enter_for(1, wait)
     }
 
@@ -411,7 +411,7 @@ impl Uring {
         count
     }
 
-    pub fn next_written(&mut self) -> Option<WriteCompletion> {
+    pub(crate) fn next_written(&mut self) -> Option<WriteCompletion> {
         self.written.pop()
     }
 
@@ -576,7 +576,7 @@ impl Drop for Uring {
 
 #[cfg(test)]
 impl Uring {
-    pub fn lent(&self) -> u16 {
+    pub(crate) fn lent(&self) -> u16 {
         self.provided.lent()
     }
 }

@@ -83,7 +83,7 @@ impl VectoredOps {
 }
 
 impl Uring {
-    pub fn link_send(&mut self, socket: RawFd, token: SocketToken, pieces: Vec<SendBuffer>) {
+    pub(crate) fn link_send(&mut self, socket: RawFd, token: SocketToken, pieces: Vec<SendBuffer>) {
         let bytes = pieces.iter().map(|piece| piece.bytes().len()).sum();
         // SAFETY: `msghdr` consists of integers and pointers, so all zeros is valid.
         let header = unsafe { std::mem::zeroed() };
@@ -112,7 +112,12 @@ impl Uring {
         self.push(&entry);
     }
 
-    pub fn link_receive(&mut self, socket: RawFd, token: SocketToken, mut room: ReceiveBuffers) {
+    pub(crate) fn link_receive(
+        &mut self,
+        socket: RawFd,
+        token: SocketToken,
+        mut room: ReceiveBuffers,
+    ) {
         let vectors = room.parts_mut().map(|part| libc::iovec {
             iov_base: part.as_mut_ptr().cast(),
             iov_len: part.len(),

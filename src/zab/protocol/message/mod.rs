@@ -30,7 +30,7 @@ pub enum EpochKind {
 
 impl EpochKind {
     /// Whether the epoch bootstraps the ensemble.
-    pub fn is_first(self) -> bool {
+    pub(crate) fn is_first(self) -> bool {
         matches!(self, EpochKind::Bootstrap | EpochKind::Found)
     }
 }
@@ -191,7 +191,7 @@ pub struct EncodedPeerMessage {
 }
 
 impl EncodedPeerMessage {
-    pub fn priority(&self) -> Priority {
+    pub(crate) fn priority(&self) -> Priority {
         match FrameKind::of(self.head[4]) {
             // A heartbeat.
             Some(FrameKind::Append) if self.batch.is_none() => Priority::Urgent,
@@ -258,7 +258,7 @@ impl EncodedPeerMessage {
     }
 
     /// Encodes a repair response.
-    pub fn lends(missing: MissingBatch, batch: Option<Arc<Batch>>) -> EncodedPeerMessage {
+    pub(crate) fn lends(missing: MissingBatch, batch: Option<Arc<Batch>>) -> EncodedPeerMessage {
         let mut outgoing = EncodedPeerMessage::new(&PeerMessage::RepairResponse(missing, None));
         if let Some(batch) = batch {
             outgoing.attach_batch(batch);
@@ -668,7 +668,7 @@ impl<'a> PeerMessage<'a> {
 
     /// Returns the highest epoch that the message claims; 0 for messages that must refer to a known
     /// epoch.
-    pub fn epoch_claimed(&self) -> u32 {
+    pub(crate) fn epoch_claimed(&self) -> u32 {
         match self {
             PeerMessage::PreVoteReply { promised, .. } => *promised,
             PeerMessage::NewEpoch { epoch, .. } => *epoch,
