@@ -89,7 +89,7 @@ fn check_shard(shard: &mut Shard) {
             "pending requests exceed their bound"
         );
         assert!(
-            conn.output.len() < 2 * OUTPUT_BYTES_MAX + REPLY_BYTES,
+            conn.output.frames.len() < 2 * OUTPUT_BYTES_MAX + REPLY_BYTES,
             "the output buffer exceeds its bound"
         );
     }

@@ -55,10 +55,10 @@ impl ActionQueue {
         if !conn.wants_flush() {
             return;
         }
-        if conn.backlog.is_empty() && conn.event_bytes < conn.output.len() {
-            conn.flush_queued = true;
+        if conn.output.is_urgent() {
+            conn.output.on_flush_queued();
             self.push(ShardAction::Flush(conn.id));
-        } else if !std::mem::replace(&mut conn.defers_flush, true) {
+        } else if conn.output.defer_flush() {
             self.event_flushes.push_back(conn.id);
         }
     }
@@ -76,11 +76,11 @@ impl ActionQueue {
             let Some(conn) = conns.get_mut(id) else {
                 continue;
             };
-            conn.defers_flush = false;
+            conn.output.on_deferred_flush();
             // The events may already have been sent with a response.
             if conn.wants_flush() {
                 self.event_flushes_done +=
-                    1 + conn.unsent().min(CHUNK_BYTES) / BYTES_PER_EVENT_FLUSH;
+                    1 + conn.output.unsent().min(CHUNK_BYTES) / BYTES_PER_EVENT_FLUSH;
                 return Some(ShardAction::Flush(id));
             }
         }
@@ -113,16 +113,16 @@ impl ActionQueue {
 
     /// Gives the connection a recycled output buffer if it has none.
     pub(super) fn attach_output(&mut self, conn: &mut ClientConn) {
-        if conn.output.capacity() == 0 {
-            conn.output = self.spare_outputs.pop().unwrap_or_default();
+        if conn.output.frames.capacity() == 0 {
+            conn.output.frames = self.spare_outputs.pop().unwrap_or_default();
         }
     }
 
     /// Takes back a large output buffer that the connection has not used.
     #[inline]
     pub(super) fn detach_output(&mut self, conn: &mut ClientConn) {
-        if conn.output.is_empty() && conn.output.capacity() > SPARE_BYTES_MAX {
-            self.recycle_output(std::mem::take(&mut conn.output));
+        if conn.output.frames.is_empty() && conn.output.frames.capacity() > SPARE_BYTES_MAX {
+            self.recycle_output(std::mem::take(&mut conn.output.frames));
         }
     }
 }

@@ -117,7 +117,7 @@ impl Shard {
             }
             if let Some(id) = requester {
                 self.with_conn(id, |shard, conn| {
-                    conn.watchers_notified = notified;
+                    conn.schedule.on_watchers_notified(notified);
                     shard
                         .delivery
                         .respond_after_events(&mut shard.cx, conn, |cx, conn| {

@@ -144,7 +144,7 @@ impl ShardContext {
             return false;
         }
 
-        let cost = cost::held_reply_bytes(&self.state, conn.session, frame, 0) as u64;
+        let cost = cost::held_reply_bytes(&self.state, conn.session.id(), frame, 0) as u64;
         if !self.scheduler.has_time(conn, cost) {
             return false;
         }
@@ -197,7 +197,7 @@ impl ShardContext {
         (
             ReadContext {
                 conn: conn.id,
-                session: conn.session,
+                session: conn.session.id(),
                 work_max,
                 of_keeper,
                 ..context
@@ -222,19 +222,14 @@ impl ShardContext {
             self.audit
                 .on_submitted(conn, sequence, opcode, body, self.now_ms);
         }
-        conn.write_bytes_max = if conn.ordered_work == 0 {
-            body.len()
-        } else {
-            conn.write_bytes_max.max(body.len())
-        };
         let total_cost = cost + ids_bytes as u64 * cost::IDENTITIES_BYTE;
-        let changes_before = self.scheduler.on_submitted(conn, total_cost);
+        let changes_before = self.scheduler.on_submitted(conn, total_cost, body.len());
         conn.submitted(
             SubmittedRequest {
                 sequence,
                 xid,
                 opcode,
-                at_us: conn.held_back_us.unwrap_or(self.now_us),
+                at_us: conn.schedule.held_back_us().unwrap_or(self.now_us),
                 echo_bytes: echo.len(),
                 cost: total_cost,
                 changes_before,
@@ -251,7 +246,7 @@ impl ShardContext {
             conn.drop_requests();
             // A response would tell the client that its session is alive.
             if conn.lease == LeaseVerdict::Withhold {
-                conn.discard_output();
+                conn.output.discard();
             }
             self.actions.push(ShardAction::Close(conn.id));
         }
@@ -261,9 +256,9 @@ impl ShardContext {
     /// activity is still reported.
     pub(super) fn release_resources(&mut self, conn: &mut ClientConn) {
         conn.phase = ConnPhase::Closing;
-        if std::mem::take(&mut conn.touched) {
+        if conn.session.take_touch() {
             self.submits.push(ToSequencer::Touch {
-                session: conn.session,
+                session: conn.session.id(),
             });
         }
         if let Some(ticket) = conn.memory_wait.take_ticket()
@@ -275,7 +270,7 @@ impl ShardContext {
         self.submits.unstage(conn.id);
         self.audit.on_conn_closed(conn.id);
         self.scheduler.orphan_writes(conn, self.now_ms);
-        if conn.backlog.has_placeholder() {
+        if conn.output.has_placeholder() {
             self.long_reads.cancel(conn.id);
         }
     }

@@ -125,7 +125,7 @@ impl Shard {
     /// Returns the session and the identity of each authenticated client.
     pub fn identities(&self) -> Vec<(i64, String)> {
         self.conns()
-            .map(|conn| (conn.session, shortened(&conn.ids.name())))
+            .map(|conn| (conn.session.id(), shortened(&conn.ids.name())))
             .filter(|(_, name)| !name.is_empty())
             .collect()
     }
@@ -136,7 +136,7 @@ impl Shard {
         let known = watches.filter_map(|(id, path)| {
             let conn = self.cx.conns.get(id)?;
             let address = conn.peer.ip();
-            let session = conn.session;
+            let session = conn.session.id();
             Some(WatchSample {
                 stands_for,
                 address,
@@ -153,7 +153,7 @@ impl Shard {
         let mut watches = Vec::new();
         let list = |id, path: &str| {
             watches.push((
-                self.cx.conns.get(id).map_or(0, |conn| conn.session),
+                self.cx.conns.get(id).map_or(0, |conn| conn.session.id()),
                 path.to_owned(),
             ))
         };
@@ -170,7 +170,7 @@ impl Shard {
         let known = found.iter().filter_map(|(id, from_above)| {
             let conn = self.cx.conns.get(*id)?;
             Some(NodeWatcher {
-                session: conn.session,
+                session: conn.session.id(),
                 address: conn.peer.ip().to_canonical(),
                 from_above: *from_above,
             })

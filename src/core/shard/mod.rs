@@ -115,7 +115,7 @@ impl Shard {
     /// the ring.
     pub fn resume(&mut self) {
         let retry = |shard: &mut Shard, conn: &mut ClientConn| {
-            conn.waits = false;
+            conn.schedule.on_resumed();
             shard.run(conn);
         };
         if self.shutdown.is_some() {

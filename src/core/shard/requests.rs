@@ -83,8 +83,8 @@ impl Shard {
             .is_some_and(|shutdown| conn.id.slot() < shutdown.draining_slots())
         {
             if conn.pending.is_empty()
-                && !conn.waits
-                && !conn.backlog.has_placeholder()
+                && !conn.schedule.is_waiting()
+                && !conn.output.has_placeholder()
                 && conn.phase != ConnPhase::FourLetter
             {
                 self.cx.dismiss(conn);
@@ -105,7 +105,7 @@ impl Shard {
                     format!(
                         "pausing connection: {} requests pending, {} bytes unread",
                         conn.pending.len(),
-                        conn.unsent()
+                        conn.output.unsent()
                     )
                 };
                 self.cx
@@ -128,7 +128,7 @@ impl Shard {
         input.advance(used);
         conn.input = input;
         // A connection that waits for its client must not keep others from staging their writes.
-        if !conn.waits {
+        if !conn.schedule.is_waiting() {
             self.cx.submits.unstage(conn.id);
         }
     }
@@ -153,7 +153,7 @@ impl Shard {
                         prefetched =
                             used + self.cx.prefetch(&bytes[used..], self.writes.has_lookups());
                     }
-                    let output_bytes = conn.output.len();
+                    let output_bytes = conn.output.frames.len();
                     if let Err(reason) = self.on_frame(conn, frame) {
                         self.cx.scheduler.charge(conn, cost::REQUEST);
                         self.cx.scheduler.wait(conn, reason);
@@ -164,9 +164,10 @@ impl Shard {
                         .charge(conn, cost::REQUEST + frame.len() as u64);
                     used += 4 + frame.len();
                     conn.on_executed();
-                    if conn.output.len() > output_bytes + SPARE_BYTES_MAX {
+                    if conn.output.frames.len() > output_bytes + SPARE_BYTES_MAX {
                         let like_requests = (bytes.len() - used) / (4 + frame.len());
-                        conn.reserve_output(like_requests, conn.output.len() - output_bytes);
+                        conn.output
+                            .reserve(like_requests, conn.output.frames.len() - output_bytes);
                     }
                 }
                 InputFrame::Partial if bytes.len() - used > INPUT_SLACK_BYTES => {
@@ -205,7 +206,7 @@ impl Shard {
                 .on_connect_request(&mut self.cx, conn, frame);
         }
         self.cx.sessions.touch(conn, self.cx.now_ms);
-        if !self.rates.is_empty() && !conn.rated {
+        if !self.rates.is_empty() && !conn.schedule.is_rated() {
             self.rates
                 .take(&conn.ids, frame, self.cx.now_ms)
                 .map_err(|(until_ms, rate)| {
@@ -217,7 +218,7 @@ impl Shard {
                     });
                     WaitReason::Until(until_ms)
                 })?;
-            conn.rated = true;
+            conn.schedule.on_rated();
         }
         let Some((xid, op, body)) = split_header(frame) else {
             self.cx.close(conn);
@@ -237,19 +238,22 @@ impl Shard {
                 self.cx.reject_oversized_multi(conn, frame)?
             }
             _ if !is_sequenced(op) => self.reads().on_read(conn, op, frame)?,
-            opcode::CLOSE_SESSION if conn.is_read_only() => {
-                response::reply(&mut conn.output, xid, self.cx.applied, Code::OK);
+            opcode::CLOSE_SESSION if conn.session.is_read_only() => {
+                response::reply(&mut conn.output.frames, xid, self.cx.applied, Code::OK);
                 self.cx.close(conn);
             }
-            _ if conn.is_read_only() => {
-                response::reply(&mut conn.output, xid, self.cx.applied, Code::NOT_READ_ONLY)
-            }
+            _ if conn.session.is_read_only() => response::reply(
+                &mut conn.output.frames,
+                xid,
+                self.cx.applied,
+                Code::NOT_READ_ONLY,
+            ),
             extension::opcode::REPLACE if !self.writes.restore_enabled => {
                 if !conn.pending.is_empty() {
                     return Err(WaitReason::Iteration);
                 }
                 self.cx.audit.on_denied(conn, "restore");
-                response::reply(&mut conn.output, xid, self.cx.applied, Code::NO_AUTH);
+                response::reply(&mut conn.output.frames, xid, self.cx.applied, Code::NO_AUTH);
             }
             _ => match self
                 .writes
@@ -307,7 +311,7 @@ impl ShardContext {
         // If the request fails, the next call closes the connection.
         if std::mem::take(&mut conn.of_keeper)
             && conn.phase == ConnPhase::Open
-            && !conn.is_read_only()
+            && !conn.session.is_read_only()
             && self.is_writable()
         {
             self.end_session(conn, CLOSE_XID);
@@ -318,7 +322,7 @@ impl ShardContext {
 
     /// Closes the session on the client's behalf. The response has `xid`, and ends the connection.
     pub(super) fn end_session(&mut self, conn: &mut ClientConn, xid: i32) {
-        let cost = cost::of_write(&self.state, conn.session, &Request::CloseSession, 0);
+        let cost = cost::of_write(&self.state, conn.session.id(), &Request::CloseSession, 0);
         self.submit(conn, xid, opcode::CLOSE_SESSION, &[], &[], cost);
     }
 
@@ -331,7 +335,7 @@ impl ShardContext {
         let bounds = &self.config.bounds;
         let unparsed_bytes = self.conns.usage().unparsed_bytes + conn.unparsed() as u64;
         if conn.unparsed() < INPUT_SLACK_BYTES / 2
-            || conn.unsent() < self.output_bytes_max(conn)
+            || conn.output.unsent() < self.output_bytes_max(conn)
             || conn.unparsed() / RECEIVE_AHEAD_FACTOR
                 >= bounds.output_bytes_max.max(OUTPUT_BYTES_MAX)
             || unparsed_bytes >= self.unparsed_bytes_max() / 4
@@ -355,7 +359,7 @@ impl ShardContext {
 
     pub(super) fn may_execute(&mut self, conn: &mut ClientConn) -> bool {
         let bounds = &self.config.bounds;
-        if conn.waits
+        if conn.schedule.is_waiting()
             || !matches!(conn.phase, ConnPhase::Handshake | ConnPhase::Open)
             || !conn.may_execute(bounds, self.output_bytes_max(conn))
         {
@@ -381,7 +385,12 @@ impl ShardContext {
     /// retry.
     fn reject_oversized_frame(&mut self, conn: &mut ClientConn, len: i32, xid: Option<i32>) {
         if let Some(xid) = xid.filter(|_| conn.pending.is_empty()) {
-            response::reply(&mut conn.output, xid, self.applied, Code::BAD_ARGUMENTS);
+            response::reply(
+                &mut conn.output.frames,
+                xid,
+                self.applied,
+                Code::BAD_ARGUMENTS,
+            );
         }
         let limit = self.config.bounds.frame_bytes_max;
         match other_protocol(len.to_be_bytes()).filter(|_| conn.phase == ConnPhase::Handshake) {
@@ -410,7 +419,7 @@ impl ShardContext {
         }
         self.scheduler
             .charge(conn, body.len() as u64 * cost::BYTE_DECODED);
-        let out = &mut conn.output;
+        let out = &mut conn.output.frames;
         let zxid = self.applied;
         let code = Code::BAD_ARGUMENTS;
         match Request::decode_within(op, body, self.keeper.rules.multi_ops_max) {

@@ -3,8 +3,9 @@
 
 use crate::control::{CoreReport, TAKE};
 use crate::tls_layer::TlsLayer;
-use falconer_admin::fourletter::{SESSIONS, STATUS, TOP};
+use falconer_admin::fourletter::{SESSIONS, TOP};
 use falconer_admin::{ConnectionStats, SessionStats, StatsListings};
+use falconer_config::fourletter::STATUS;
 use falconer_core::pipeline::ClockReading;
 use falconer_core::shard::Shard;
 use falconer_core::shard::conn::{ClientConn, ConnPhase};
@@ -64,7 +65,7 @@ pub(super) fn of(
         },
         internal_sessions: if word == SESSIONS {
             let internal = shard.conns().filter(|conn| tls.is_internal(conn.id));
-            internal.map(|conn| conn.session).collect()
+            internal.map(|conn| conn.session.id()).collect()
         } else {
             Vec::new()
         },
@@ -103,14 +104,14 @@ fn connection_stats(
     let stats = &conn.stats;
     let has_responded = stats.answers.count() > 0;
     let session = (conn.phase == ConnPhase::Open).then(|| SessionStats {
-        id: conn.session,
+        id: conn.session.id(),
         last_op: if has_responded {
             opcode::short_name(stats.last_opcode)
         } else {
             "NA"
         },
         established_ms: now.wall_ms - (now.ms - conn.established_ms) as i64,
-        timeout_ms: conn.timeout_ms as u32,
+        timeout_ms: conn.session.timeout_ms() as u32,
         last_cxid: if has_responded {
             i64::from(stats.last_xid)
         } else {

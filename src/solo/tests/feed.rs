@@ -187,7 +187,7 @@ fn watchers_that_wait_for_a_flush_do_not_hold_up_consumers() {
     assert!(
         server.shards[0]
             .conns()
-            .any(|conn| conn.id == consumer.conn && conn.unsent() > 0)
+            .any(|conn| conn.id == consumer.conn && conn.output.unsent() > 0)
     );
 }
 

@@ -108,15 +108,15 @@ impl WatchDelivery {
             self.catch_up_urgently(cx, conn);
         }
         let is_caught_up = self.try_catch_up(cx, conn);
-        let before = conn.output.len();
+        let before = conn.output.frames.len();
         respond(cx, conn);
         if is_caught_up
-            || conn.output.len() <= before
+            || conn.output.frames.len() <= before
             || falconer_wire::mutant!(RepliesOvertakeEvents)
         {
             return;
         }
-        let response = conn.output.split_off(before);
+        let response = conn.output.frames.split_off(before);
         if conn.phase != ConnPhase::Closing {
             self.withhold(conn, response);
         }
@@ -195,7 +195,7 @@ impl ShardContext {
     /// if its requests are not read.
     fn enforce_event_limit(&mut self, conn: &mut ClientConn) {
         let bounds = &self.config.bounds;
-        let bytes = conn.event_bytes;
+        let bytes = conn.output.event_bytes();
         let is_memory_short = self.conns.queued_bytes_with(conn) > self.budgets.queued.available();
         let limit = if is_memory_short {
             SMALL_SHARE as usize
@@ -229,7 +229,7 @@ pub(crate) fn send_event(
         .acl
         .is_none_or(|acl| cache.permits(&config.auth, acl, perm::READ, &conn.ids))
     {
-        conn.add_event(event.frame);
+        conn.output.add_event(event.frame);
         metrics.on_watch_event(event);
     } else if audit.is_enabled() {
         audit.on_denied_read(conn, "watchEvent", &String::from_utf8_lossy(event.path()));

@@ -58,7 +58,7 @@ impl Readers {
         let is_enabled = cx.history.hub().is_enabled();
         if is_enabled {
             cx.history.hub().activate();
-            if self.consumers.marks.is_stale(cx.now_ms) && !conn.is_read_only() {
+            if self.consumers.marks.is_stale(cx.now_ms) && !conn.session.is_read_only() {
                 cx.submits.push_feed_mark(conn);
             }
         }
@@ -96,7 +96,7 @@ impl Readers {
                 .map(|()| None)
         };
         response::reply(
-            &mut conn.output,
+            &mut conn.output.frames,
             xid,
             cx.state.applied(),
             start.as_ref().err().copied().unwrap_or(Code::OK),
@@ -137,7 +137,7 @@ impl Readers {
         };
         if cursor.position.zxid > now.zxid {
             // A read-only server has no barrier and may just be behind.
-            let error = if conn.is_read_only() {
+            let error = if conn.session.is_read_only() {
                 FeedError::Unavailable
             } else {
                 FeedError::NotInHistory { newest: now.zxid }
@@ -182,7 +182,7 @@ impl Readers {
 
     pub(crate) fn fail_feed(&mut self, cx: &ShardContext, conn: &mut ClientConn, error: FeedError) {
         tracing::debug!(address = %conn.peer, %error, "ending a change feed");
-        FeedMessage::Error(error).encode_frame(&mut conn.output);
+        FeedMessage::Error(error).encode_frame(&mut conn.output.frames);
         cx.history.hub().update_stats(|stats| stats.errors += 1);
         self.end_feed(cx, conn.id);
     }
@@ -193,7 +193,7 @@ impl Readers {
         let may_submit = |id: &ConnId| {
             cx.conns
                 .get(*id)
-                .is_some_and(|conn| conn.phase == ConnPhase::Open && !conn.is_read_only())
+                .is_some_and(|conn| conn.phase == ConnPhase::Open && !conn.session.is_read_only())
         };
         if self.consumers.marks.is_due(cx.now_ms)
             && !cx.submits.is_full()
@@ -277,7 +277,7 @@ impl Readers {
                 consumer.credit_bytes -= message.len() as i64 - 4;
             }
             cx.actions.attach_output(conn);
-            conn.move_event(message);
+            conn.output.move_event(message);
             cx.metrics.stats.sent_besides += 1;
         }
         self.consumers.count_changes_sent(changes);

@@ -271,7 +271,7 @@ impl Shard {
             let wait = match (
                 limit
                     .clamp(1, OUTPUT_BYTES_MAX)
-                    .saturating_sub(conn.unsent()),
+                    .saturating_sub(conn.output.unsent()),
                 reader,
             ) {
                 (0, _) => ReaderWait::Output,

@@ -156,7 +156,7 @@ impl Replays {
         if !self.watchers.is_empty()
             && let Some(Confirmation::Sending { bytes }) = self.watchers.get_mut(&conn.id)
         {
-            *bytes = bytes.saturating_sub(conn.in_flight);
+            *bytes = bytes.saturating_sub(conn.output.in_flight());
         }
     }
 
@@ -198,8 +198,10 @@ impl Replays {
     pub(crate) fn hold_back_zxid(&self, conn: &mut ClientConn, op: i32, body: &[u8]) {
         if opcode::is_set_watches(op)
             && self.is_enabled
-            && let (Some(relative_zxid), Some(zxid_and_code)) =
-                (body.first_chunk::<8>(), conn.output.last_chunk_mut::<12>())
+            && let (Some(relative_zxid), Some(zxid_and_code)) = (
+                body.first_chunk::<8>(),
+                conn.output.frames.last_chunk_mut::<12>(),
+            )
         {
             zxid_and_code[..8].copy_from_slice(relative_zxid);
         }
@@ -231,7 +233,7 @@ impl Replays {
         for (id, confirmation) in &mut self.watchers {
             let Some(conn) = conns
                 .get_mut(*id)
-                .filter(|conn| conn.phase == ConnPhase::Open && !conn.is_read_only())
+                .filter(|conn| conn.phase == ConnPhase::Open && !conn.session.is_read_only())
             else {
                 continue;
             };
@@ -241,17 +243,17 @@ impl Replays {
             let needs_mark = || {
                 let is_stale = self
                     .watermarks
-                    .get(conn.session)
+                    .get(conn.session.id())
                     .is_none_or(|watermark| watermark < self.last_activity);
-                is_stale && state.session(conn.session).is_some()
+                is_stale && state.session(conn.session.id()).is_some()
             };
             *confirmation = match *confirmation {
                 Confirmation::Start if !is_behind => Confirmation::Sending {
-                    bytes: conn.unsent() + conn.withheld_bytes,
+                    bytes: conn.output.unsent() + conn.output.withheld_bytes(),
                 },
-                Confirmation::Sending { bytes } if bytes == 0 || conn.unsent() == 0 => {
+                Confirmation::Sending { bytes } if bytes == 0 || conn.output.unsent() == 0 => {
                     Confirmation::Waiting {
-                        until_ms: *now_ms + CONFIRM_TIMEOUTS * conn.timeout_ms as u64,
+                        until_ms: *now_ms + CONFIRM_TIMEOUTS * conn.session.timeout_ms() as u64,
                     }
                 }
                 Confirmation::Waiting { until_ms }
@@ -322,7 +324,7 @@ impl Readers {
             watches.add(path, conn.id, *kind);
         }
         cx.scheduler.charge(conn, paths.len() as u64 * cost::WATCH);
-        let watermark = self.replays.watermarks.get(conn.session);
+        let watermark = self.replays.watermarks.get(conn.session.id());
         // A client that has no zxid cannot have missed anything that it knew about.
         let seen = if set.relative_zxid > 0 {
             Zxid::from(set.relative_zxid)
@@ -388,7 +390,7 @@ impl Readers {
         if *needs_watermark {
             return ReaderWait::Archive(ArchiveRead {
                 after: cursor.position.zxid,
-                watermark_of: Some(conn.session),
+                watermark_of: Some(conn.session.id()),
             });
         }
         let frame = &mut self.queue.scratch;
@@ -491,7 +493,7 @@ impl Readers {
         });
         if let Some(error) = error.filter(|_| cx.now_ms >= self.replays.next_warning_ms) {
             self.replays.next_warning_ms = cx.now_ms + WARN_EVERY_MS;
-            let session = format!("0x{:x}", conn.session);
+            let session = format!("0x{:x}", conn.session.id());
             let after = replay.cursor.position.zxid;
             tracing::warn!(address = %conn.peer, %session, %after, %error, "cannot replay missed watch events");
         }

@@ -392,7 +392,7 @@ impl WatchDelivery {
         let search = self.watches.search_work(conn.id);
         let work = self.watches.catch_up(conn.id, work_max, |number, event| {
             while let Some((_, response)) = responses.pop_front_if(|(after, _)| *after < number) {
-                conn.release(&response);
+                conn.output.release(&response);
             }
             let compared = acl_cache.compared();
             send(conn, event, &acl_cache);
@@ -401,7 +401,7 @@ impl WatchDelivery {
         let is_caught_up = self.watches.search_work(conn.id) == 0;
         if is_caught_up {
             for (_, response) in responses {
-                conn.release(&response);
+                conn.output.release(&response);
             }
         } else if !responses.is_empty() {
             self.withheld.insert(conn.id, responses);
@@ -411,7 +411,7 @@ impl WatchDelivery {
 
     /// Withholds a response until the connection has received all events numbered so far.
     pub(crate) fn withhold(&mut self, conn: &mut ClientConn, response: Vec<u8>) {
-        conn.withheld_bytes += response.len();
+        conn.output.withhold(response.len());
         self.withheld
             .entry(conn.id)
             .or_default()
@@ -428,7 +428,10 @@ impl WatchDelivery {
             .sum();
         assert_eq!(
             withheld,
-            conns.iter().map(|conn| conn.withheld_bytes).sum::<usize>(),
+            conns
+                .iter()
+                .map(|conn| conn.output.withheld_bytes())
+                .sum::<usize>(),
             "bytes of withheld responses"
         );
     }

@@ -14,7 +14,7 @@ pub(crate) type OutputPart = Option<Vec<u8>>;
 
 /// The queued output of one connection.
 #[derive(Default)]
-pub struct OutputBacklog {
+pub(crate) struct OutputBacklog {
     parts: VecDeque<OutputPart>,
     /// Bytes already taken from the first part.
     taken_bytes: usize,

@@ -4,18 +4,21 @@
 //! Its memory is bounded: the shard checks `may_execute` before every frame, and the event loop
 //! stops receiving when asked to pause.
 
-use super::backlog::{CHUNK_BYTES, OutputBacklog, OutputPart};
+use super::backlog::CHUNK_BYTES;
 use super::input::{InputBuffer, InputOverflow};
+use super::output::ConnOutput;
 use crate::acl::identities::Identities;
 use crate::conn_id::ConnId;
 use crate::shard::changes::replay::ReplayPhase;
 use crate::shard::keeper::KeeperStream;
 use crate::shard::limits::bounds::ShardLimits;
+use crate::shard::limits::conn_schedule::ConnSchedule;
 use crate::shard::limits::memory_wait::MemoryWait;
+use crate::shard::session::conn_session::ConnSession;
 use crate::shard::session::lease::LeaseVerdict;
 use crate::timing::ResponseStats;
 use falconer_auth::sasl::DigestChallenge;
-use falconer_wire::limits::{HANDSHAKE_BYTES_MAX, INPUT_SLACK_BYTES, TURN_WORK_MAX};
+use falconer_wire::limits::{HANDSHAKE_BYTES_MAX, INPUT_SLACK_BYTES};
 use falconer_wire::record::{AuthId, ConnectRequest};
 use falconer_wire::request::{SetWatchesCursor, opcode};
 use falconer_wire::txn::Origin;
@@ -157,79 +160,36 @@ pub struct ClientConn {
     pub id: ConnId,
     pub peer: SocketAddr,
     pub phase: ConnPhase,
-    pub session: i64,
-    pub timeout_ms: i32,
-    pub read_only_field: bool,
-    /// Set for a read-only connection (see `shard::session::connect`): the time of its last
-    /// request.
-    pub reader_heard_ms: Option<u64>,
-    pub entropy: [u8; 16],
+    pub session: ConnSession,
+    pub(crate) entropy: [u8; 16],
     pub established_ms: u64,
     pub ids: Rc<Identities>,
-    pub login: Option<Box<SaslState>>,
+    pub(crate) login: Option<Box<SaslState>>,
     /// The leader generation in which `ids` were last sent. They are sent once per generation.
-    pub ids_told: Option<u32>,
+    pub(crate) ids_told: Option<u32>,
     pub pending: VecDeque<QueuedRequest>,
-    pub next_sequence: u32,
-    /// Sent before `output`.
-    pub backlog: OutputBacklog,
-    pub output: Vec<u8>,
-    /// Bytes of watch events in `backlog` and `output`. Limited separately, because pausing the
-    /// connection does not stop events.
-    pub event_bytes: usize,
-    /// Bytes of responses waiting for earlier watch events.
-    pub withheld_bytes: usize,
-    /// Bytes handed to the socket and not yet reported as sent.
-    pub in_flight: usize,
-    pub flush_queued: bool,
-    /// Queued for a low-priority flush of watch events or a backlog chunk.
-    pub defers_flush: bool,
+    pub(crate) next_sequence: u32,
+    pub output: ConnOutput,
+    /// The event loop has been asked to stop receiving.
     pub paused: bool,
-    /// Queued by the scheduler. No request is executed until it is resumed.
-    pub waits: bool,
-    /// Work charged to the connection in scheduling round `round`.
-    pub turn_work: u64,
-    pub round: u64,
-    /// Cost of its writes in the pipeline, and the size of the largest one since it last had none
-    /// in flight.
-    pub ordered_work: u64,
-    pub write_bytes_max: usize,
-    /// Watchers on this shard notified by the last write; estimates the next write's cost.
-    pub watchers_notified: usize,
-    /// The next request has already been charged to the rate limits.
-    pub rated: bool,
-    /// Cost of the delayed write at the start of the input, if already computed.
-    pub next_price: u64,
+    pub(crate) schedule: ConnSchedule,
     /// The client is a ClickHouse Keeper client.
-    pub of_keeper: bool,
+    pub(crate) of_keeper: bool,
     /// Progress of the setWatches at the start of the input.
-    pub watches_set: Option<SetWatchesCursor>,
-    pub touched: bool,
+    pub(crate) watches_set: Option<SetWatchesCursor>,
     /// The loop iteration of the last read barrier.
-    pub barrier_turn: u64,
+    pub(crate) barrier_iteration: u64,
     pub stats: ConnStats,
     pub input: InputBuffer,
     /// Follows `input`.
     pub(crate) overflow: InputOverflow,
-    /// Closed without sending the remaining output.
-    pub(crate) is_aborted: bool,
     pub(crate) lease: LeaseVerdict,
-    /// The client accepts a read-only session, and the server offers them.
-    pub(crate) accepts_read_only: bool,
     pub(crate) replay: ReplayPhase,
     /// Set if the client has asked for Keeper's framing.
     pub(crate) keeper: Option<Box<KeeperStream>>,
     pub(crate) memory_wait: MemoryWait,
-    /// Since when the next write has found the pipeline full.
-    pub(crate) blocked_since_us: Option<u64>,
-    /// Since when it has been held back for that, or for lack of credit. Its latency starts then.
-    pub(crate) held_back_us: Option<u64>,
     /// The memory of `ids` beyond what every connection may keep.
     pub(crate) identity_bytes: usize,
-    /// When the last send completed.
-    pub(crate) sent_ms: u64,
-    /// The scheduling round in which the last long send completed.
-    pub(crate) long_send_round: Option<u64>,
     held: VecDeque<u8>,
     held_reply_bytes: usize,
 }
@@ -244,10 +204,7 @@ impl ClientConn {
             id,
             peer,
             phase: ConnPhase::Handshake,
-            session: 0,
-            timeout_ms: 0,
-            read_only_field: false,
-            reader_heard_ms: None,
+            session: ConnSession::default(),
             entropy,
             established_ms: now_ms,
             ids: Rc::new(Identities::new(ids)),
@@ -255,40 +212,20 @@ impl ClientConn {
             ids_told: None,
             pending: VecDeque::new(),
             next_sequence: 0,
-            backlog: OutputBacklog::default(),
-            output: Vec::new(),
-            event_bytes: 0,
-            withheld_bytes: 0,
-            in_flight: 0,
-            flush_queued: false,
-            defers_flush: false,
+            output: ConnOutput::default(),
             paused: false,
-            waits: false,
-            turn_work: 0,
-            round: 0,
-            ordered_work: 0,
-            watchers_notified: 0,
-            write_bytes_max: 0,
-            rated: false,
-            next_price: 0,
+            schedule: ConnSchedule::default(),
             of_keeper: false,
             watches_set: None,
-            touched: false,
-            barrier_turn: u64::MAX,
+            barrier_iteration: u64::MAX,
             stats: ConnStats::default(),
             input: InputBuffer::default(),
             overflow: InputOverflow::default(),
-            is_aborted: false,
             lease: LeaseVerdict::Respond,
-            accepts_read_only: false,
             replay: ReplayPhase::NotStarted,
             keeper: None,
             memory_wait: MemoryWait::default(),
-            blocked_since_us: None,
-            held_back_us: None,
             identity_bytes: 0,
-            sent_ms: 0,
-            long_send_round: None,
             held: VecDeque::new(),
             held_reply_bytes: 0,
         }
@@ -352,19 +289,16 @@ impl ClientConn {
     /// read, because they must not observe the writes queued after them.
     pub(crate) fn may_execute(&self, bounds: &ShardLimits, output_bytes: usize) -> bool {
         !self.is_verifying_token()
-            && !self.backlog.has_placeholder()
+            && !self.output.has_placeholder()
             && self.replay != ReplayPhase::Running
             && self.pending.len() < bounds.requests_per_connection_max
             && self.held.len() < bounds.held_bytes_max
-            && self.unsent() + self.held_reply_bytes < output_bytes
+            && self.output.unsent() + self.held_reply_bytes < output_bytes
     }
 
     /// Clears the state of the request that has just been executed.
     pub(crate) fn on_executed(&mut self) {
-        self.rated = false;
-        self.next_price = 0;
-        self.blocked_since_us = None;
-        self.held_back_us = None;
+        self.schedule.on_executed();
         self.memory_wait.end();
         self.stats.received += 1;
     }
@@ -379,7 +313,7 @@ impl ClientConn {
         let since_ms = if is_response_due {
             now_ms
         } else {
-            self.sent_ms
+            self.output.sent_ms()
         };
 
         let wait_ms = self.memory_wait_ms_max();
@@ -411,11 +345,7 @@ impl ClientConn {
 
     /// Returns the time without a response after which a client disconnects.
     fn read_timeout_ms(&self) -> u64 {
-        self.timeout_ms.max(0) as u64 * 2 / 3
-    }
-
-    pub(crate) fn is_read_only(&self) -> bool {
-        self.reader_heard_ms.is_some()
+        self.session.timeout_ms().max(0) as u64 * 2 / 3
     }
 
     /// Returns whether a Kerberos token is being verified, so that the client's identity is not yet
@@ -439,7 +369,7 @@ impl ClientConn {
 
     /// Returns the bytes of output, withheld responses and held requests.
     pub fn queued(&self) -> usize {
-        self.unsent() + self.withheld_bytes + self.held()
+        self.output.unsent() + self.output.withheld_bytes() + self.held()
     }
 
     /// Returns the memory that its admitted requests have yet to allocate: for the rest of a long
@@ -460,17 +390,6 @@ impl ClientConn {
         self.ids = Rc::new(ids);
     }
 
-    /// Discards the output of a closing connection, including its send in flight.
-    pub(crate) fn abort(&mut self) {
-        self.is_aborted = true;
-        self.discard_output();
-    }
-
-    pub(crate) fn discard_output(&mut self) {
-        self.backlog = OutputBacklog::default();
-        self.output = Vec::new();
-    }
-
     /// Frees the queues that a burst of requests has enlarged.
     #[inline]
     pub(crate) fn shrink_queues(&mut self) {
@@ -482,12 +401,6 @@ impl ClientConn {
         }
     }
 
-    /// Appends a withheld response to the output.
-    pub(crate) fn release(&mut self, reply: &[u8]) {
-        self.withheld_bytes -= reply.len();
-        self.output.extend_from_slice(reply);
-    }
-
     /// Returns the bytes of held requests.
     pub fn held(&self) -> usize {
         self.held.len()
@@ -495,9 +408,8 @@ impl ClientConn {
 
     /// Discards all input and pending requests.
     pub(crate) fn drop_requests(&mut self) {
-        self.withheld_bytes = 0;
         self.pending.clear();
-        self.ordered_work = 0;
+        self.schedule.forget_writes();
         self.held = VecDeque::new();
         self.held_reply_bytes = 0;
         self.input = InputBuffer::default();
@@ -506,58 +418,7 @@ impl ClientConn {
         if let Some(stream) = &mut self.keeper {
             stream.undecoded = InputBuffer::default();
         }
-        if self.backlog.has_placeholder() {
-            self.backlog.truncate_at_placeholder();
-            self.output = Vec::new();
-        }
-    }
-
-    pub fn unsent(&self) -> usize {
-        self.backlog.bytes() + self.output.len() + self.in_flight
-    }
-
-    /// Makes room for `count` more responses of this size. A buffer that grows by doubling would
-    /// copy each of them twice more.
-    #[cold]
-    pub(crate) fn reserve_output(&mut self, count: usize, response_bytes: usize) {
-        /// The guess may be wrong, and unused capacity does not count as the connection's memory.
-        const RESPONSES_MAX: usize = 16;
-
-        // The last response must not find the buffer just too short.
-        let spare_bytes = self.output.capacity() - self.output.len();
-        if count > 0 && spare_bytes < 2 * response_bytes {
-            let bytes = (count.min(RESPONSES_MAX) + 1) * response_bytes;
-            self.output.reserve(bytes.min(TURN_WORK_MAX as usize));
-        }
-    }
-
-    /// Appends a part after all existing output, without copying it.
-    pub fn append(&mut self, part: OutputPart) {
-        self.backlog.push(Some(std::mem::take(&mut self.output)));
-        self.backlog.push(part);
-    }
-
-    /// Appends a watch event. Large bursts move to the backlog, to be sent in chunks.
-    pub(crate) fn add_event(&mut self, frame: &[u8]) {
-        if self.output.len() + frame.len() > CHUNK_BYTES {
-            self.backlog.push(Some(std::mem::take(&mut self.output)));
-        }
-        self.output.extend_from_slice(frame);
-        self.event_bytes += frame.len();
-    }
-
-    /// Like [`ClientConn::add_event`], but takes the frame's buffer if the output would otherwise
-    /// need as large a one.
-    pub(crate) fn move_event(&mut self, frame: &mut Vec<u8>) {
-        let bytes = self.output.len() + frame.len();
-        if bytes <= self.output.capacity()
-            || !(frame.capacity() / 4..=frame.capacity().min(CHUNK_BYTES)).contains(&bytes)
-        {
-            return self.add_event(frame);
-        }
-        self.event_bytes += frame.len();
-        frame.splice(..0, self.output.drain(..));
-        self.output = std::mem::take(frame);
+        self.output.drop_unfinished();
     }
 
     /// Returns whether the oldest pending request is a held one.
@@ -578,54 +439,33 @@ impl ClientConn {
 
     /// Returns whether there is output to send now and no flush is queued or in flight.
     pub(crate) fn wants_flush(&self) -> bool {
-        let has_output = if self.backlog.is_empty() {
-            !self.output.is_empty()
-        } else {
-            self.backlog.is_ready()
-        };
-        has_output
-            && self.in_flight == 0
-            && !self.flush_queued
-            && self.lease != LeaseVerdict::Withhold
+        self.output.wants_flush() && self.lease != LeaseVerdict::Withhold
     }
 
     /// Takes the next bytes to send and marks them as in flight.
     pub fn take_output(&mut self) -> Vec<u8> {
         if self.lease == LeaseVerdict::Withhold {
-            self.flush_queued = false;
+            self.output.on_flush_skipped();
             Vec::new()
         } else if self.keeper.is_some() {
             self.take_keeper_output()
         } else {
-            self.take_frames()
+            self.output.take()
         }
     }
 
     /// Translates at most one chunk, so that no loop iteration compresses much.
     #[inline(never)]
     fn take_keeper_output(&mut self) -> Vec<u8> {
-        if self.output.len() > CHUNK_BYTES {
-            self.backlog.push(Some(std::mem::take(&mut self.output)));
+        if self.output.frames.len() > CHUNK_BYTES {
+            self.output.move_to_backlog();
         }
-        let frames = self.take_frames();
+        let frames = self.output.take();
         self.keeper
             .as_mut()
             .expect("the caller has checked")
             .framing
             .encode(&frames)
-    }
-
-    #[inline]
-    fn take_frames(&mut self) -> Vec<u8> {
-        let output = if self.backlog.is_empty() {
-            std::mem::take(&mut self.output)
-        } else {
-            self.backlog.take()
-        };
-        self.flush_queued = false;
-        self.in_flight = output.len();
-        self.event_bytes = self.event_bytes.saturating_sub(output.len());
-        output
     }
 
     /// Returns the estimated size of the responses to held requests.
@@ -823,9 +663,12 @@ mod tests {
             let mut conn = conn(ConnPhase::Open);
             let mut event = Vec::with_capacity(1000);
             event.resize(len, 2);
-            conn.output.push(1);
-            conn.move_event(&mut event);
-            assert_eq!((conn.event_bytes, event.is_empty()), (len, is_taken));
+            conn.output.frames.push(1);
+            conn.output.move_event(&mut event);
+            assert_eq!(
+                (conn.output.event_bytes(), event.is_empty()),
+                (len, is_taken)
+            );
             assert_eq!(conn.take_output(), [vec![1], vec![2; len]].concat());
         }
     }
@@ -836,10 +679,11 @@ mod tests {
         let may = |conn: &ClientConn| conn.may_execute(&ShardLimits::default(), OUTPUT_BYTES_MAX);
         conn.input.add(&vec![0; INPUT_SLACK_BYTES]);
         assert_eq!(conn.pause_change(may(&conn)), None);
-        conn.in_flight = OUTPUT_BYTES_MAX;
+        conn.output.frames = vec![0; OUTPUT_BYTES_MAX];
+        conn.take_output();
         assert_eq!(conn.pause_change(may(&conn)), Some(true));
         assert_eq!(conn.pause_change(may(&conn)), None);
-        conn.in_flight = 0;
+        conn.output.on_sent(0);
         assert_eq!(
             conn.pause_change(may(&conn)),
             Some(false),

@@ -116,9 +116,9 @@ impl ConnectionTable {
         let Some(conn) = self.get_mut(id) else {
             return Vec::new();
         };
-        let before = conn.unsent();
+        let before = conn.output.unsent();
         let output = conn.take_output();
-        let after = conn.unsent();
+        let after = conn.output.unsent();
         self.usage.queued_bytes = self.usage.queued_bytes + after as u64 - before as u64;
         output
     }

@@ -88,7 +88,7 @@ impl Shard {
         self.cx
             .conns
             .get(id)
-            .is_some_and(|conn| conn.unsent() > conn.in_flight)
+            .is_some_and(|conn| conn.output.unsent() > conn.output.in_flight())
     }
 
     /// Takes all remaining output of a closing connection, for hosts whose sockets accept any
@@ -113,8 +113,7 @@ impl Shard {
         self.with_conn(id, |shard, conn| {
             shard.readers.on_sent(conn);
             shard.cx.scheduler.on_sent(conn);
-            conn.in_flight = 0;
-            conn.sent_ms = shard.cx.now_ms;
+            conn.output.on_sent(shard.cx.now_ms);
             shard.run(conn);
         });
     }
@@ -122,7 +121,7 @@ impl Shard {
     /// Sends the output of a four-letter command and closes the connection.
     pub fn four_letter_answer(&mut self, id: ConnId, text: String) {
         self.with_conn(id, |shard, conn| {
-            conn.append(Some(text.into_bytes()));
+            conn.output.append(Some(text.into_bytes()));
             shard.cx.metrics.stats.sent_besides += 1;
             shard.cx.close(conn);
         });
@@ -175,7 +174,7 @@ impl Shard {
         // Four-letter commands need no leader.
         let is_writable = self.cx.is_writable();
         let is_unserved = |conn: &ClientConn| {
-            if conn.is_read_only() {
+            if conn.session.is_read_only() {
                 is_writable
             } else {
                 !open && conn.phase != ConnPhase::FourLetter

@@ -19,9 +19,9 @@ impl ShardContext {
         }
         // Removing a ping copies the input, which must therefore be short.
         let may_answer = |id: &ConnId| {
-            self.conns
-                .get(*id)
-                .is_some_and(|conn| conn.unparsed() <= INPUT_SLACK_BYTES && conn.unsent() == 0)
+            self.conns.get(*id).is_some_and(|conn| {
+                conn.unparsed() <= INPUT_SLACK_BYTES && conn.output.unsent() == 0
+            })
         };
         let delayed: Vec<ConnId> = self.scheduler.delayed_conns().filter(may_answer).collect();
         for id in delayed {
@@ -42,7 +42,7 @@ pub(crate) fn answer_pings(cx: &mut ShardContext, conn: &mut ClientConn, seen: Z
             conn.input.add(&bytes[kept..end - 4 - frame.len()]);
             kept = end;
             cx.actions.attach_output(conn);
-            response::reply(&mut conn.output, xid, seen, Code::OK);
+            response::reply(&mut conn.output.frames, xid, seen, Code::OK);
             cx.metrics
                 .on_response(conn, xid, opcode::PING, seen, cx.now_us);
         }

@@ -146,7 +146,7 @@ mod tests {
             &[0, 0, 0, 8, 0, 0, 0, 1, 0, 0, 0, 11].repeat(700_000),
         );
         let conn = shard.cx.conns.get(id).unwrap();
-        assert!(conn.paused && conn.unsent() >= 1000 && conn.unparsed() < 2 << 20);
+        assert!(conn.paused && conn.output.unsent() >= 1000 && conn.unparsed() < 2 << 20);
     }
 
     #[test]

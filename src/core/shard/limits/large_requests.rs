@@ -38,7 +38,7 @@ impl Reservation {
     }
 
     fn is_used_by(&self, conn: &ClientConn) -> bool {
-        let awaits_submission = conn.waits && self.is_for_next_write(conn);
+        let awaits_submission = conn.schedule.is_waiting() && self.is_for_next_write(conn);
         let mut submitted = conn.pending.iter().filter_map(submitted_sequence);
         awaits_submission || submitted.any(|sequence| sequence == self.sequence)
     }
@@ -244,7 +244,12 @@ impl ShardContext {
                 "request rejected: it needs {mib} MiB of free memory; add memory or delete nodes"
             )
         });
-        response::reply(&mut conn.output, xid, self.applied, Code::SYSTEM_ERROR);
+        response::reply(
+            &mut conn.output.frames,
+            xid,
+            self.applied,
+            Code::SYSTEM_ERROR,
+        );
         self.metrics
             .on_response(conn, xid, op, self.applied, self.now_us);
     }

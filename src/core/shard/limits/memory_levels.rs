@@ -6,7 +6,7 @@
 //!
 //! Each set has its reserves, which clients keep whatever the memory in use is.
 
-use super::memory_pool::Ranking;
+use super::eviction::Ranking;
 
 /// What clients may hold however little memory the host has available. Other programs can take
 /// any amount, so without this they could make the server useless.

@@ -15,10 +15,10 @@
 //! A request is overdue if its client would soon time out. It then takes memory between the first
 //! two levels, and the largest connections are closed if none is left there.
 
+use super::eviction::{Eviction, EvictionRank, PoolState, Ranking};
 use super::freed_memory::FreedMemory;
 use super::memory_levels::{HostReserves, MemoryLevels, MemoryUse};
 use falconer_wire::limits::QUEUED_BYTES_MAX;
-use falconer_wire::mutant;
 use std::collections::BTreeMap;
 
 /// What the kernel charges to the server's cgroup for an idle socket. It is not resident memory.
@@ -26,14 +26,6 @@ pub const SOCKET_BYTES: u64 = 4 << 10;
 /// Memory of a session without its connection.
 pub const SESSION_BYTES: u64 = 256;
 
-/// How long a pause may fail to free memory before the largest connections are closed.
-const STALL_MS: u64 = 2000;
-/// The same while clients read their responses, each of which is freed only when all of it is sent.
-const READING_STALL_MS: u64 = 10_000;
-/// The same while an overdue request finds no memory.
-const OVERDUE_STALL_MS: u64 = 200;
-/// How long the allocator may take to return the memory of closed connections.
-const RELEASE_MS: u64 = 500;
 /// A shard that has not reported for this long does not delay the others.
 const SILENT_MS: u64 = 1000;
 /// Intervals between a shard's reports, with ample and with little free memory.
@@ -75,51 +67,6 @@ pub(crate) struct MemoryReading {
     /// The copies of large writes become free too. Their size is unknown, and the gate has checked
     /// that they fit.
     pub has_large_copies: bool,
-}
-
-/// What counts when connections are ranked by size.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(crate) enum Ranking {
-    #[default]
-    BuffersAndWatches,
-    Buffers,
-    Watches,
-}
-
-/// The order in which connections are closed, highest first. Among those of about the same size, the
-/// oldest transfer goes first, because the newest may be that of a fast client.
-///
-/// The steps are coarse, since the shards wait for each other at each one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
-pub(crate) struct EvictionRank {
-    rounded_bytes: u64,
-    age_steps: u64,
-}
-
-impl EvictionRank {
-    const MAX: EvictionRank = EvictionRank {
-        rounded_bytes: u64::MAX,
-        age_steps: Self::AGE_STEPS_MAX,
-    };
-    const AGE_STEP_MS: u64 = 100;
-    const AGE_STEPS_MAX: u64 = 10;
-
-    pub(crate) fn new(bytes: u64, transfer_ms: u64) -> EvictionRank {
-        let transfer_ms = if mutant!(FastTransfersRankAsSlow) {
-            u64::MAX
-        } else {
-            transfer_ms
-        };
-        EvictionRank {
-            rounded_bytes: bytes.next_multiple_of(bytes.next_power_of_two().div_ceil(16)),
-            age_steps: (transfer_ms / Self::AGE_STEP_MS).min(Self::AGE_STEPS_MAX),
-        }
-    }
-
-    /// Returns whether the client has had time for its transfer, and has not finished it.
-    fn is_slow(self) -> bool {
-        self.age_steps > 0
-    }
 }
 
 /// What a shard may do until its next report.
@@ -172,17 +119,6 @@ struct ShardEntry {
     is_outdated: bool,
 }
 
-/// A time in which requests have waited and the connections that hold the memory have freed little.
-#[derive(Clone, Copy)]
-struct Stall {
-    since_ms: u64,
-    buffer_bytes: u64,
-    promised_bytes: u64,
-    /// What clients have read of long responses since then.
-    read_bytes: u64,
-    ranking: Ranking,
-}
-
 /// Decides for all shards of a server when to pause and which connections to close.
 pub(crate) struct MemoryPool {
     memory_bytes: u64,
@@ -193,17 +129,7 @@ pub(crate) struct MemoryPool {
     /// The levels as of the last report.
     process: MemoryLevels,
     host: MemoryLevels,
-    stall: Option<Stall>,
-    /// When a stall last caused an eviction, and how much that was to free.
-    last_stall: Option<(u64, u64)>,
-    /// Memory that closing connections has yet to free.
-    owed_bytes: u64,
-    /// The part of it that is freed only by closing slow clients.
-    optional_bytes: u64,
-    ranking: Ranking,
-    /// The start of the last eviction, and the lowest memory in use since then.
-    evicted_ms: u64,
-    lowest_used_bytes: u64,
+    eviction: Eviction,
     freed: FreedMemory,
     client_percent: u64,
 }
@@ -228,13 +154,7 @@ impl MemoryPool {
             shards: BTreeMap::new(),
             process: MemoryLevels::default(),
             host: MemoryLevels::default(),
-            stall: None,
-            last_stall: None,
-            owed_bytes: 0,
-            optional_bytes: 0,
-            ranking: Ranking::default(),
-            evicted_ms: 0,
-            lowest_used_bytes: 0,
+            eviction: Eviction::default(),
             freed: FreedMemory::default(),
             client_percent: 0,
         }
@@ -274,7 +194,7 @@ impl MemoryPool {
         self.host = MemoryLevels::of_host(usage, ceiling_bytes, self.host_reserves);
 
         self.update_freed(usage, now_ms);
-        self.update_eviction(own, usage.used_bytes, now_ms);
+        self.update_eviction(own, usage, now_ms);
 
         let passing_bytes = reading.pinned_bytes + self.freed.bytes(now_ms);
         let percent = |levels: MemoryLevels| levels.client_percent(passing_bytes);
@@ -311,23 +231,43 @@ impl MemoryPool {
         );
     }
 
-    fn update_eviction(&mut self, own: ShardMemory, used_bytes: u64, now_ms: u64) {
+    fn update_eviction(&mut self, own: ShardMemory, usage: MemoryUse, now_ms: u64) {
+        let is_awaited =
+            |entry: &ShardEntry| entry.is_outdated && now_ms < entry.reported_ms + SILENT_MS;
+        let state = PoolState {
+            now_ms,
+            used_bytes: usage.used_bytes,
+            buffer_bytes: usage.buffer_bytes,
+            promised_bytes: usage.promised_bytes,
+            freed_bytes: self.freed.bytes(now_ms),
+            margin_bytes: self.margin_bytes(),
+            awaits_report: self.shards.values().any(is_awaited),
+        };
+        let was_evicting = self.eviction.owed_bytes() > 0;
+
         match self.levels().find(|levels| levels.free_bytes() == 0) {
             Some(levels) => {
                 let is_urgent =
                     own.has_overdue_request && self.least(MemoryLevels::overdue_free_bytes) == 0;
-                self.evict_if_stalled(levels, is_urgent, now_ms);
+                self.eviction.on_pause(levels, is_urgent, state);
             }
-            None => self.stall = None,
+            None => self.eviction.on_memory_free(),
         }
 
         for levels in self.levels() {
-            self.evict_above(levels, used_bytes, now_ms);
+            self.eviction.check_level(levels, state);
+        }
+
+        // The shards rank their connections anew for each eviction.
+        if !was_evicting && self.eviction.owed_bytes() > 0 {
+            for entry in self.shards.values_mut() {
+                entry.highest_rank = None;
+            }
         }
 
         let short = self.levels().filter(MemoryLevels::is_short);
         let reclaimable_bytes = short.map(|levels| levels.reclaimable_bytes).max();
-        self.owed_bytes = self.owed_bytes.min(reclaimable_bytes.unwrap_or(0));
+        self.eviction.limit_to(reclaimable_bytes.unwrap_or(0));
     }
 
     fn grant(&self, own: ShardMemory, now_ms: u64) -> Grant {
@@ -352,7 +292,7 @@ impl MemoryPool {
             reserve_bytes: short.map(|levels| levels.socket_reserve).min(),
             is_exhausted: self.levels().any(|levels| levels.is_exhausted()),
             may_receive_ahead: self.levels().all(|levels| levels.may_receive_ahead()),
-            eviction: (self.owed_bytes > 0).then_some(self.ranking),
+            eviction: self.eviction.ranking(),
             step_bytes: free.div_ceil(GRANT_DIVISOR),
             until_ms: now_ms + report_ms,
         }
@@ -380,11 +320,7 @@ impl MemoryPool {
 
     /// Records that clients have read part of the long responses that are being sent.
     pub(crate) fn on_output_read(&mut self, bytes: u64) {
-        if let Some(stall) = &mut self.stall
-            && !mutant!(SlowReadersCountAsStalled)
-        {
-            stall.read_bytes += bytes;
-        }
+        self.eviction.on_output_read(bytes);
     }
 
     /// Returns how many of a shard's connections to close, given their ranks in descending order
@@ -407,9 +343,9 @@ impl MemoryPool {
         let mut conns = conns.peekable();
         let mut count = 0;
         while let Some((_, bytes)) =
-            conns.next_if(|(rank, _)| *rank >= highest_elsewhere && self.must_close(*rank))
+            conns.next_if(|(rank, _)| *rank >= highest_elsewhere && self.eviction.must_close(*rank))
         {
-            self.owed_bytes = self.owed_bytes.saturating_sub(bytes);
+            self.eviction.on_closed(bytes);
             count += 1;
         }
 
@@ -418,103 +354,10 @@ impl MemoryPool {
         entry.highest_rank = Some(highest);
         entry.is_outdated |= count > 0;
 
-        if !self.must_close(highest.max(highest_elsewhere)) {
-            self.owed_bytes = 0;
+        if !self.eviction.must_close(highest.max(highest_elsewhere)) {
+            self.eviction.limit_to(0);
         }
         count
-    }
-
-    /// Returns whether the eviction continues, given the highest rank that is left.
-    fn must_close(&self, rank: EvictionRank) -> bool {
-        if rank.rounded_bytes == 0 {
-            // The rest belongs to connections that are already closing.
-            false
-        } else if rank.is_slow() {
-            self.owed_bytes > 0
-        } else {
-            self.owed_bytes > self.optional_bytes
-        }
-    }
-
-    fn evict_if_stalled(&mut self, levels: MemoryLevels, is_urgent: bool, now_ms: u64) {
-        let buffer_bytes = self.total(|shard| shard.buffer_bytes);
-        let promised_bytes = self.total(|shard| shard.promised_bytes);
-        let starting_now = |ranking| Stall {
-            since_ms: now_ms,
-            buffer_bytes,
-            promised_bytes,
-            read_bytes: 0,
-            ranking,
-        };
-        let stall = *self.stall.get_or_insert(starting_now(levels.ranking));
-
-        let extensions = stall.read_bytes / self.margin_bytes();
-        let timeout_ms = if is_urgent {
-            OVERDUE_STALL_MS
-        } else {
-            (STALL_MS * (1 + extensions)).min(READING_STALL_MS)
-        };
-
-        // Counted separately: each new waiter buffers the start of its request, which would hide
-        // the progress of the admitted ones.
-        let freed_bytes = stall.buffer_bytes.saturating_sub(buffer_bytes);
-        let arrived_bytes = stall.promised_bytes.saturating_sub(promised_bytes);
-
-        if freed_bytes + arrived_bytes >= self.margin_bytes() {
-            self.stall = Some(starting_now(stall.ranking));
-        } else if now_ms >= stall.since_ms + timeout_ms {
-            // If further stalled clients take the freed memory, the others must not wait for each
-            // of them in turn.
-            let escalated_bytes = self
-                .last_stall
-                .filter(|(at_ms, _)| stall.since_ms < at_ms + STALL_MS)
-                .map(|(_, bytes)| (4 * (bytes + self.margin_bytes())).min(buffer_bytes / 2));
-            let bytes = escalated_bytes.unwrap_or(levels.excess_bytes());
-            self.last_stall = Some((now_ms, bytes));
-            self.begin_eviction(bytes, stall.ranking);
-
-            // Most of the increase spares the clients that it is meant to serve. A fast one may be
-            // the largest of them, because much of its request arrives before a pause takes effect.
-            // The rest is freed in any case, or waiting clients could keep all the memory.
-            self.optional_bytes = escalated_bytes.map_or(0, |bytes| bytes / 4 * 3);
-
-            // Closing a watcher may free no page. One stall must not close them all in turn.
-            self.stall = Some(starting_now(Ranking::Buffers));
-        }
-    }
-
-    /// The watches of many connections share pages, so memory that an eviction has freed can stay
-    /// resident. It is reused first. Only further growth therefore shows that more must be freed.
-    fn evict_above(&mut self, levels: MemoryLevels, used: u64, now_ms: u64) {
-        self.lowest_used_bytes = self.lowest_used_bytes.min(used);
-
-        // The connections that were just closed may have freed enough.
-        let is_awaited =
-            |entry: &ShardEntry| entry.is_outdated && now_ms < entry.reported_ms + SILENT_MS;
-        if self.shards.values().any(is_awaited) {
-            return;
-        }
-
-        let close_level = levels.close_level(self.freed.bytes(now_ms));
-        let level = close_level.max(self.lowest_used_bytes + levels.margin_bytes() / 4);
-        let is_exhausted = levels.is_exhausted() && now_ms >= self.evicted_ms + RELEASE_MS;
-
-        if (used > level || is_exhausted) && levels.reclaimable_bytes > 0 {
-            self.begin_eviction(used.saturating_sub(level), levels.ranking);
-            self.lowest_used_bytes = used;
-            self.evicted_ms = now_ms;
-        }
-    }
-
-    fn begin_eviction(&mut self, excess_bytes: u64, ranking: Ranking) {
-        if self.owed_bytes == 0 {
-            self.ranking = ranking;
-            for entry in self.shards.values_mut() {
-                entry.highest_rank = None;
-            }
-        }
-        self.owed_bytes = self.owed_bytes.max(self.margin_bytes()) + excess_bytes;
-        self.optional_bytes = 0;
     }
 
     /// Returns the memory of clients that the tree can count on. Other programs have no part in it.
@@ -532,7 +375,8 @@ impl MemoryPool {
         let known = self.shards.get(&shard).map(|entry| entry.memory);
         assert_eq!(known.unwrap_or_default(), reported);
         assert!(
-            self.owed_bytes <= self.total(|shard| shard.buffer_bytes + shard.watch_bytes),
+            self.eviction.owed_bytes()
+                <= self.total(|shard| shard.buffer_bytes + shard.watch_bytes),
             "an eviction is to free more than the clients hold"
         );
     }
@@ -550,6 +394,7 @@ impl MemoryPool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shard::limits::eviction::{OVERDUE_STALL_MS, READING_STALL_MS, STALL_MS};
 
     const MIB: u64 = 1 << 20;
 
@@ -638,7 +483,7 @@ mod tests {
             let waiting = std::iter::repeat(ranked(MIB, 0));
             let mut pool = after_two_stalls();
             let count = pool.select_victims(0, slow.chain(waiting), 2 * STALL_MS);
-            assert_eq!(pool.owed_bytes, 0);
+            assert_eq!(pool.eviction.owed_bytes(), 0);
             count
         };
 
@@ -659,7 +504,7 @@ mod tests {
         assert_eq!(pool.select_victims(0, both(), now_ms), 0);
         assert_eq!(pool.select_victims(1, both(), now_ms), 25);
         assert_eq!(pool.select_victims(0, both(), now_ms), 25);
-        assert_eq!(pool.owed_bytes, 0);
+        assert_eq!(pool.eviction.owed_bytes(), 0);
     }
 
     #[test]

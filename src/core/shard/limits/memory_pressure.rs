@@ -1,7 +1,8 @@
 //! Applies the decisions of the `memory_pool` to one shard's connections.
 
 use super::client_limit::ClientLimit;
-use super::memory_pool::{EvictionRank, Ranking, SESSION_BYTES, SOCKET_BYTES, ShardMemory};
+use super::eviction::{EvictionRank, Ranking};
+use super::memory_pool::{SESSION_BYTES, SOCKET_BYTES, ShardMemory};
 use super::scheduler::WaitReason;
 use crate::conn_id::ConnId;
 use crate::shard::connection::conn::{ClientConn, ConnPhase, SPARE_BYTES_MAX};
@@ -88,7 +89,9 @@ impl Shard {
     /// No event would resume a client that reads nothing until it has written its request.
     #[cold]
     fn retry_paused(&mut self) {
-        let paused = self.conns().filter(|conn| conn.paused && !conn.waits);
+        let paused = self
+            .conns()
+            .filter(|conn| conn.paused && !conn.schedule.is_waiting());
         for id in paused.map(|conn| conn.id).collect::<Vec<_>>() {
             self.with_conn(id, |shard, conn| {
                 shard.cx.scheduler.wait(conn, WaitReason::Iteration)
@@ -112,7 +115,7 @@ impl Shard {
         // A closing connection keeps its output until its client reads it, so it pays like any other.
         let mut ranked: Vec<_> = self
             .conns()
-            .filter(|conn| !conn.is_aborted)
+            .filter(|conn| !conn.output.is_aborted())
             .map(rank)
             .filter(|(_, bytes, _)| *bytes > 0)
             .collect();
@@ -156,7 +159,10 @@ impl Shard {
     /// Returns whether the host must close this closing connection at once, so that its send in
     /// flight frees its buffer.
     pub fn is_aborted(&self, id: ConnId) -> bool {
-        self.cx.conns.get(id).is_some_and(|conn| conn.is_aborted)
+        self.cx
+            .conns
+            .get(id)
+            .is_some_and(|conn| conn.output.is_aborted())
     }
 }
 
@@ -235,7 +241,10 @@ impl ShardContext {
         }
 
         let deadlines = self.long_reads.waiting_conns().filter_map(|id| {
-            let conn = self.conns.get_mut(id).filter(|conn| conn.in_flight == 0)?;
+            let conn = self
+                .conns
+                .get_mut(id)
+                .filter(|conn| conn.output.in_flight() == 0)?;
             conn.wait_for_memory(self.now_ms)
         });
         deadlines
@@ -254,7 +263,7 @@ impl ShardContext {
     /// wait until the largest connection is found.
     #[inline]
     pub(crate) fn close_if_exhausted(&mut self, conn: &mut ClientConn) {
-        if conn.unsent() as u64 > SMALL_SHARE
+        if conn.output.unsent() as u64 > SMALL_SHARE
             && self.buffer_bytes_with(conn) > self.budgets.grant().exhausted_at_bytes
             && conn.phase == ConnPhase::Open
         {
@@ -267,19 +276,20 @@ impl ShardContext {
     #[cold]
     fn close_for_memory(&mut self, conn: &mut ClientConn, watch_bytes: usize) {
         if conn.phase == ConnPhase::Closing {
-            conn.abort();
+            conn.output.abort();
             return self.actions.push(ShardAction::Close(conn.id));
         }
 
         let requests = conn.unparsed().max(conn.memory_wait.admitted_bytes()) + conn.identity_bytes;
         let output = conn.queued() + conn.held_reply_bytes();
-        let limit = if watch_bytes + conn.event_bytes > (watch_bytes + requests + output) / 2 {
-            ClientLimit::Events
-        } else if requests > output {
-            ClientLimit::Unparsed
-        } else {
-            ClientLimit::Queued
-        };
+        let limit =
+            if watch_bytes + conn.output.event_bytes() > (watch_bytes + requests + output) / 2 {
+                ClientLimit::Events
+            } else if requests > output {
+                ClientLimit::Unparsed
+            } else {
+                ClientLimit::Queued
+            };
 
         let [watches, requests, output] = [watch_bytes, requests, output].map(|bytes| bytes >> 10);
         let reason = format_args!(
@@ -287,7 +297,7 @@ impl ShardContext {
              and identities, and {output} KiB of unread output"
         );
         self.close_at_limit(conn, limit, reason);
-        conn.abort();
+        conn.output.abort();
     }
 
     /// Delays an addauth that leads to large identities while memory is short and such identities

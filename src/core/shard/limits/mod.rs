@@ -13,6 +13,8 @@
 pub mod bounds;
 pub(super) mod budgets;
 pub(super) mod client_limit;
+pub(super) mod conn_schedule;
+pub(super) mod eviction;
 mod freed_memory;
 pub(super) mod large_requests;
 pub(super) mod memory_gate;

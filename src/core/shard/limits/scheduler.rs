@@ -40,8 +40,8 @@ pub(crate) enum WaitReason {
     Replay,
 }
 
-/// Budget usage and the queues of waiting connections. A connection that has `waits` set is in
-/// exactly one queue.
+/// Budget usage and the queues of waiting connections. A waiting connection is in exactly one
+/// queue.
 #[derive(Default)]
 pub(crate) struct Scheduler {
     /// Number of rounds, and the work done in the current one.
@@ -65,13 +65,13 @@ pub(crate) struct Scheduler {
 
 /// Returns whether a write fits the pipeline budget that every connection is guaranteed.
 fn is_small(conn: &ClientConn, cost: u64) -> bool {
-    conn.ordered_work + cost <= SMALL_SHARE
+    conn.schedule.ordered_work() + cost <= SMALL_SHARE
 }
 
 /// Notes that a write finds the pipeline full. Returns whether it has done so for too long, while
 /// its connection had nothing in flight.
 fn is_starved(conn: &mut ClientConn, now_us: u64) -> bool {
-    conn.ordered_work == 0 && now_us >= *conn.blocked_since_us.get_or_insert(now_us) + STARVED_US
+    conn.schedule.ordered_work() == 0 && now_us >= conn.schedule.on_blocked(now_us) + STARVED_US
 }
 
 impl Scheduler {
@@ -109,22 +109,13 @@ impl Scheduler {
 
     /// Charges completed work to the connection.
     pub(crate) fn charge(&mut self, conn: &mut ClientConn, work: u64) {
-        conn.turn_work = self.round_work_of(conn) + work;
-        conn.round = self.round;
+        conn.schedule.charge(self.round, work);
         self.charge_shard(work);
     }
 
     /// Charges completed work that belongs to no connection.
     pub(crate) fn charge_shard(&mut self, work: u64) {
         self.round_work += work;
-    }
-
-    fn round_work_of(&self, conn: &ClientConn) -> u64 {
-        if conn.round == self.round {
-            conn.turn_work
-        } else {
-            0
-        }
     }
 
     /// Returns whether this round has time for `cost` more work of the connection. The guaranteed
@@ -134,7 +125,7 @@ impl Scheduler {
         may_take(
             self.round_work,
             TURN_WORK_MAX,
-            overdue * self.round_work_of(conn),
+            overdue * conn.schedule.work_in(self.round),
             overdue * cost,
         )
     }
@@ -142,14 +133,15 @@ impl Scheduler {
     /// Returns whether the connection has had its turn in this round, and others wait for theirs.
     pub(crate) fn has_had_turn(&self, conn: &ClientConn) -> bool {
         self.has_waiting()
-            && (self.round_work_of(conn) >= YIELD_WORK || conn.long_send_round == Some(self.round))
+            && (conn.schedule.work_in(self.round) >= YIELD_WORK
+                || conn.schedule.has_sent_long_in(self.round))
     }
 
     /// Counts the end of a long send as the connection's turn. Its next pipelined request would
     /// otherwise overtake the waiting ones, as if it had just arrived.
     pub(crate) fn on_sent(&self, conn: &mut ClientConn) {
-        if conn.in_flight as u64 > SMALL_SHARE {
-            conn.long_send_round = Some(self.round);
+        if conn.output.in_flight() as u64 > SMALL_SHARE {
+            conn.schedule.on_long_send(self.round);
         }
     }
 
@@ -168,7 +160,7 @@ impl Scheduler {
         let has_room = self.pipeline_work < ORDERED_WORK_MAX || is_starved(conn, now_us);
         let may_submit = has_room && self.credit.covers(cost, now_us);
         if !may_submit {
-            conn.held_back_us.get_or_insert(now_us);
+            conn.schedule.on_held_back(now_us);
         }
         may_submit
     }
@@ -183,14 +175,14 @@ impl Scheduler {
     }
 
     /// Counts a submitted write. Returns its [`SubmittedRequest::changes_before`].
-    pub(crate) fn on_submitted(&mut self, conn: &mut ClientConn, cost: u64) -> u64 {
-        conn.ordered_work += cost;
+    pub(crate) fn on_submitted(&mut self, conn: &mut ClientConn, cost: u64, bytes: usize) -> u64 {
+        conn.schedule.on_submitted(cost, bytes);
         self.pipeline_work += cost;
         self.changes
     }
 
     pub(crate) fn on_completed(&mut self, conn: &mut ClientConn, cost: u64) {
-        conn.ordered_work -= cost;
+        conn.schedule.on_completed(cost);
         self.release(cost);
     }
 
@@ -202,7 +194,7 @@ impl Scheduler {
     /// Takes over the writes of a connection that no longer waits for them, and counts them until
     /// their estimated completion.
     pub(crate) fn orphan_writes(&mut self, conn: &mut ClientConn, now_ms: u64) {
-        let work = std::mem::take(&mut conn.ordered_work);
+        let work = conn.schedule.forget_writes();
         if work > 0 {
             let from_ns = self
                 .orphaned
@@ -232,7 +224,7 @@ impl Scheduler {
 
     /// Queues a connection whose next request must wait.
     pub(crate) fn wait(&mut self, conn: &mut ClientConn, reason: WaitReason) {
-        if reason != WaitReason::Replay && !std::mem::replace(&mut conn.waits, true) {
+        if reason != WaitReason::Replay && conn.schedule.begin_waiting() {
             match reason {
                 WaitReason::Iteration => self.waiting.push_back(conn.id),
                 WaitReason::Until(at_ms) => drop(self.delayed.insert((at_ms, conn.id))),
@@ -321,7 +313,7 @@ impl Scheduler {
             self.pipeline_work,
             conns
                 .iter()
-                .map(|conn| conn.ordered_work)
+                .map(|conn| conn.schedule.ordered_work())
                 .chain(orphaned)
                 .sum::<u64>(),
             "cost of writes in flight"
@@ -348,15 +340,15 @@ mod tests {
         for _ in 0..=ORDERED_WORK_MAX / SMALL_SHARE {
             let mut busy = conn();
             assert!(scheduler.try_spend(&mut busy, SMALL_SHARE, 0));
-            scheduler.on_submitted(&mut busy, SMALL_SHARE);
+            scheduler.on_submitted(&mut busy, SMALL_SHARE, 0);
         }
         let mut writer = conn();
         assert!(!scheduler.try_spend(&mut writer, 2 * SMALL_SHARE, 0));
         assert!(!scheduler.try_spend(&mut writer, 2 * SMALL_SHARE, STARVED_US - 1));
         assert!(scheduler.try_spend(&mut writer, 2 * SMALL_SHARE, STARVED_US));
 
-        assert_eq!(writer.held_back_us, Some(0));
+        assert_eq!(writer.schedule.held_back_us(), Some(0));
         writer.on_executed();
-        assert_eq!(writer.held_back_us, None);
+        assert_eq!(writer.schedule.held_back_us(), None);
     }
 }

@@ -322,7 +322,7 @@ impl ShardAuditLog {
     /// Like [`ShardAuditLog::format_client`], but formats once per session and login.
     fn client_fields(&mut self, conn: &ClientConn) -> Rc<str> {
         if let Some(known) = self.clients.get(&conn.id)
-            && known.session == conn.session
+            && known.session == conn.session.id()
             && known.ids.as_ptr() == Rc::as_ptr(&conn.ids)
         {
             return known.text.clone();
@@ -331,7 +331,7 @@ impl ShardAuditLog {
         // Nothing would remove the entry of a connection that is already closed.
         if conn.phase != ConnPhase::Closing {
             let fields = ClientFields {
-                session: conn.session,
+                session: conn.session.id(),
                 ids: Rc::downgrade(&conn.ids),
                 text: text.clone(),
             };
@@ -346,7 +346,7 @@ impl ShardAuditLog {
         let fields = |users: &str| {
             format!(
                 "session=0x{:x}\tuser={users}\tip={}",
-                conn.session,
+                conn.session.id(),
                 conn.peer.ip().to_canonical()
             )
         };
@@ -511,6 +511,7 @@ fn format_acl(acl: &AclList<'_>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shard::session::conn_session::ConnSession;
 
     #[test]
     fn exactly_the_control_characters_are_stripped() {
@@ -528,7 +529,7 @@ mod tests {
         let mut conn = ClientConn::new(ConnId::new(0, 0), ([10, 0, 0, 1], 1).into(), [0; 16], 0);
         for step in 0..20 {
             if step % 4 == 0 {
-                conn.session += 1;
+                conn.session = ConnSession::with_id(conn.session.id() + 1);
             } else {
                 conn.set_identities(conn.ids.with(vec![AuthId {
                     scheme: "sasl".into(),

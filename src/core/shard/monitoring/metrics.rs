@@ -155,7 +155,7 @@ impl ShardMetrics {
             self.sampler.take(RequestSample {
                 weight,
                 address: conn.peer.ip(),
-                session: conn.session,
+                session: conn.session.id(),
                 identity: shortened(&ids.name()),
                 operation,
                 path: path_of(operation, body),
@@ -210,7 +210,7 @@ impl ShardMetrics {
         work: u64,
     ) -> SlowRequest {
         let address = conn.peer.ip();
-        let session = conn.session;
+        let session = conn.session.id();
         SlowRequest {
             came_us,
             batch: None,

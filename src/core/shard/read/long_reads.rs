@@ -107,19 +107,19 @@ impl LongReads {
         let Some((_, op, body)) = split_header(frame) else {
             unreachable!("header was already parsed")
         };
-        let work = cost::of_long_read(&view, conn.session, op, body).max(READ_WORK_MAX);
+        let work = cost::of_long_read(&view, conn.session.id(), op, body).max(READ_WORK_MAX);
         // The responses of one connection fill its placeholders in order.
         let mut own = self
             .waiting
             .iter()
             .rev()
             .filter(|(_, waiting)| waiting.request.conn == conn.id);
-        let previous = if conn.backlog.has_placeholder() {
+        let previous = if conn.output.has_placeholder() {
             own.next().map_or(0, |((due, _), _)| *due)
         } else {
             0
         };
-        conn.append(None);
+        conn.output.append(None);
         self.arrivals += 1;
         let request = LongReadRequest {
             conn: conn.id,
@@ -160,9 +160,7 @@ impl LongReads {
             },
         ) = self.waiting.pop_first()?;
         self.started_work += work;
-        let ClientConn {
-            session, of_keeper, ..
-        } = *conns
+        let conn = conns
             .get(request.conn)
             .expect("reads of closed connections are cancelled");
         let LongReadRequest { frame, ids, .. } = self.in_flight.insert(request);
@@ -174,8 +172,8 @@ impl LongReads {
             view,
             frame: frame.clone(),
             ids: ids.list().to_vec(),
-            session,
-            of_keeper,
+            session: conn.session.id(),
+            of_keeper: conn.of_keeper,
         })
     }
 

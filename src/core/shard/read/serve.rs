@@ -88,8 +88,11 @@ impl LocalReads<'_> {
             && self.readers.prepare_feed(self.cx, conn)
             && !has_feed_position(self.cx, frame);
         let needs_barrier = (self.cx.config.linearizable_reads && op != opcode::PING) || feed_waits;
-        if needs_barrier && !conn.is_read_only() && conn.barrier_turn != self.cx.iteration {
-            conn.barrier_turn = self.cx.iteration;
+        if needs_barrier
+            && !conn.session.is_read_only()
+            && conn.barrier_iteration != self.cx.iteration
+        {
+            conn.barrier_iteration = self.cx.iteration;
             self.cx.submit(conn, 0, BARRIER, &[], &[], cost::REQUEST);
         }
         self.serve_or_hold(conn, frame);
@@ -145,7 +148,7 @@ impl LocalReads<'_> {
                 list,
                 &path,
                 cursor.relative_zxid,
-                &mut conn.output,
+                &mut conn.output.frames,
                 &mut denied,
             );
         }
@@ -156,7 +159,12 @@ impl LocalReads<'_> {
             conn.watches_set = Some(cursor);
             return Err(WaitReason::Iteration);
         }
-        response::reply(&mut conn.output, xid, self.cx.state.applied(), Code::OK);
+        response::reply(
+            &mut conn.output.frames,
+            xid,
+            self.cx.state.applied(),
+            Code::OK,
+        );
         self.readers.replays.hold_back_zxid(conn, op, body);
         self.cx.record_read(
             conn,
@@ -176,8 +184,12 @@ impl LocalReads<'_> {
             self.serve_read(conn, frame, &ids, self.cx.now_us);
         } else {
             // The connection's pending writes may enlarge the response.
-            let reply_bytes =
-                cost::held_reply_bytes(&self.cx.state, conn.session, frame, conn.write_bytes_max);
+            let reply_bytes = cost::held_reply_bytes(
+                &self.cx.state,
+                conn.session.id(),
+                frame,
+                conn.schedule.write_bytes_max(),
+            );
             conn.hold(
                 frame,
                 reply_bytes + conn.ids.encoded().len(),
@@ -206,19 +218,19 @@ impl LocalReads<'_> {
                 at_us,
             );
         }
-        let before = conn.output.len();
+        let before = conn.output.frames.len();
         let mut denied = DeniedReads::new(self.cx.audit.is_enabled());
         let (mut reads, keeper) =
             self.cx
                 .read_context_and_profile(self.delivery.watches_mut(), conn, ids);
-        let after = reads.serve(keeper, xid, op, body, &mut conn.output, &mut denied);
-        let reply_bytes = conn.output.len() - before;
+        let after = reads.serve(keeper, xid, op, body, &mut conn.output.frames, &mut denied);
+        let reply_bytes = conn.output.frames.len() - before;
         let work = reads.work(reply_bytes);
         conn.of_keeper = reads.of_keeper;
         self.readers.replays.hold_back_zxid(conn, op, body);
         if reply_bytes > LARGE_BYTES {
             // The backlog is sent in chunks, so TLS makes no second copy of the response.
-            conn.backlog.push(Some(std::mem::take(&mut conn.output)));
+            conn.output.move_to_backlog();
         }
         if after != AfterRead::TooLong {
             self.cx.scheduler.charge(conn, work);
@@ -242,7 +254,7 @@ impl LocalReads<'_> {
     /// Serves held requests up to the next submitted one. They must run now so that they do not
     /// observe that write. If no write follows, they can wait until the client has read its output.
     pub(crate) fn serve_held(&mut self, conn: &mut ClientConn) {
-        if conn.ordered_work > 0 && conn.is_held_next() {
+        if conn.schedule.ordered_work() > 0 && conn.is_held_next() {
             self.delivery.catch_up_urgently(self.cx, conn);
         } else if !self.delivery.try_catch_up(self.cx, conn) {
             return;
@@ -257,7 +269,8 @@ impl LocalReads<'_> {
         let limit = self.cx.config.bounds.output_bytes_max;
         let mut frame = Vec::new();
         loop {
-            if (conn.unsent() >= limit || conn.backlog.has_placeholder()) && conn.ordered_work == 0
+            if (conn.output.unsent() >= limit || conn.output.has_placeholder())
+                && conn.schedule.ordered_work() == 0
             {
                 return;
             }
@@ -308,7 +321,7 @@ impl Shard {
                     reply.bytes.len(),
                     reply.work,
                 );
-                conn.backlog.fill(reply.bytes);
+                conn.output.fill_placeholder(reply.bytes);
                 shard.run(conn);
             }
         });
@@ -331,7 +344,7 @@ impl ShardContext {
         self.metrics.on_limit(ClientLimit::Watches, conn.peer, || {
             format!("ending session: restoring its watches would exceed {most} {what}")
         });
-        if conn.is_read_only() {
+        if conn.session.is_read_only() {
             self.close(conn);
         } else {
             // The client has not sent this request, and ignores a response to a ping.
@@ -360,7 +373,10 @@ impl ShardContext {
     /// Closes the connection if its unsent responses are far above the limit. Needed before a response
     /// that cannot be delayed, because the data may have grown since the request arrived.
     fn close_if_output_exceeded(&mut self, conn: &mut ClientConn) -> bool {
-        let bytes = conn.unsent().saturating_sub(conn.event_bytes);
+        let bytes = conn
+            .output
+            .unsent()
+            .saturating_sub(conn.output.event_bytes());
         let is_exceeded = bytes
             > self
                 .config

@@ -82,7 +82,7 @@ impl Authenticator {
         }
         // The TLS handshake has already added this identity.
         if scheme == "x509" && conn.ids.have("x509") {
-            response::reply(&mut conn.output, xid, Zxid::ZERO, Code::OK);
+            response::reply(&mut conn.output.frames, xid, Zxid::ZERO, Code::OK);
             return Ok(());
         }
         cx.check_memory_for_identities(conn, credentials.unwrap_or_default().len())?;
@@ -103,7 +103,7 @@ impl Authenticator {
             .and_then(|ids| cx.add_identities(conn, ids).map_err(Some))
         {
             cx.audit.on_denied(conn, "addAuth");
-            response::reply(&mut conn.output, xid, Zxid::ZERO, Code::AUTH_FAILED);
+            response::reply(&mut conn.output.frames, xid, Zxid::ZERO, Code::AUTH_FAILED);
             let limit = cx.config.bounds.identities_bytes_max;
             let detail = too_long.map_or(String::new(), |bytes| {
                 format!(": identities take {bytes} bytes, limit is {limit}")
@@ -118,7 +118,7 @@ impl Authenticator {
         if claims_super && !conn.ids.is_super() {
             self.on_failed_super_login(cx, conn);
         }
-        response::reply(&mut conn.output, xid, Zxid::ZERO, Code::OK);
+        response::reply(&mut conn.output.frames, xid, Zxid::ZERO, Code::OK);
         Ok(())
     }
 
@@ -239,7 +239,7 @@ impl ShardContext {
     pub(crate) fn reject_unauthenticated(&mut self, conn: &mut ClientConn, xid: i32) {
         self.audit.on_denied(conn, "requestWithoutAuthentication");
         response::reply(
-            &mut conn.output,
+            &mut conn.output.frames,
             xid,
             Zxid::ZERO,
             Code::SESSION_CLOSED_REQUIRE_AUTH,
@@ -270,7 +270,7 @@ impl ShardContext {
                 "ensemble name does not match",
             );
         }
-        response::reply(&mut conn.output, xid, Zxid::ZERO, Code::OK);
+        response::reply(&mut conn.output.frames, xid, Zxid::ZERO, Code::OK);
     }
 
     fn reject_sasl(&mut self, conn: &mut ClientConn, xid: i32, reason: &str) {
@@ -389,7 +389,7 @@ fn nonce(conn: &ClientConn) -> [u8; 24] {
 }
 
 fn send_sasl_response(conn: &mut ClientConn, xid: i32, err: Code, token: Option<&[u8]>) {
-    let mark = response::begin_reply(&mut conn.output, xid, Zxid::ZERO, err);
-    jute::write_buffer(&mut conn.output, token);
-    response::end_frame(&mut conn.output, mark);
+    let mark = response::begin_reply(&mut conn.output.frames, xid, Zxid::ZERO, err);
+    jute::write_buffer(&mut conn.output.frames, token);
+    response::end_frame(&mut conn.output.frames, mark);
 }

@@ -43,7 +43,7 @@ impl Handshakes {
         }
 
         cx.metrics.stats.counters.connection_requests += 1;
-        conn.accepts_read_only = cx.config.read_only_mode
+        conn.session.accepts_read_only = cx.config.read_only_mode
             && request
                 .as_ref()
                 .is_some_and(|request| request.read_only == Some(true));
@@ -53,7 +53,7 @@ impl Handshakes {
             timeout_ms: request.timeout_ms.clamp(min, max),
             ..ConnectParams::of(&request)
         }) {
-            Some(request) if conn.accepts_read_only && !cx.is_writable() => {
+            Some(request) if conn.session.accepts_read_only && !cx.is_writable() => {
                 self.accept_read_only(cx, conn, request)
             }
             Some(request) if !cx.lease.covers(request.timeout_ms) => cx.close(conn),
@@ -90,8 +90,8 @@ impl Handshakes {
         } = request;
         let until_ms = cx.now_ms + hold_without_quorum_ms(timeout_ms);
         self.begin_attaching(conn, session, until_ms);
-        conn.timeout_ms = timeout_ms;
-        conn.read_only_field = request.read_only_field;
+        conn.session.timeout_ms = timeout_ms;
+        conn.session.read_only_field = request.read_only_field;
 
         if session == 0 {
             let total_max = cx.config.bounds.sessions_max;
@@ -166,12 +166,21 @@ impl Handshakes {
     ) {
         self.end_attaching(conn);
         conn.phase = ConnPhase::Open;
-        let read_only = conn.read_only_field.then_some(conn.is_read_only());
-        response::connect(&mut conn.output, timeout_ms, session, &password, read_only);
+        let read_only = conn
+            .session
+            .read_only_field
+            .then_some(conn.session.is_read_only());
+        response::connect(
+            &mut conn.output.frames,
+            timeout_ms,
+            session,
+            &password,
+            read_only,
+        );
         // Many sessions never write.
         conn.pending.shrink_to_fit();
-        conn.session = session;
-        conn.timeout_ms = timeout_ms;
+        conn.session.id = session;
+        conn.session.timeout_ms = timeout_ms;
     }
 
     fn accept_read_only(
@@ -188,7 +197,7 @@ impl Handshakes {
         {
             return cx.close(conn);
         }
-        conn.read_only_field = true;
+        conn.session.read_only_field = true;
         cx.sessions.add_read_only(conn, cx.now_ms);
         let (session, password) = match known {
             Some(known) if !same_secret(&known.password, &request.password) => {
@@ -226,11 +235,11 @@ impl ShardContext {
     /// Tells the client that its session has expired, and closes the connection.
     pub(crate) fn send_session_expired(&mut self, conn: &mut ClientConn) {
         response::connect(
-            &mut conn.output,
+            &mut conn.output.frames,
             0,
             0,
             &[0; 16],
-            conn.read_only_field.then_some(false),
+            conn.session.read_only_field.then_some(false),
         );
         self.close(conn);
     }
@@ -284,14 +293,14 @@ impl Shard {
     pub(crate) fn on_quorum_change(&mut self, is_lost: bool) {
         self.cx.quorum_lost = is_lost;
         if self.cx.is_writable() {
-            self.close_where(ClientConn::is_read_only);
+            self.close_where(|conn| conn.session.is_read_only());
             self.unpark_handshakes();
         }
         let is_stuck = |conn: &&ClientConn| {
             is_lost
-                && conn.accepts_read_only
+                && conn.session.accepts_read_only
                 && conn.phase == ConnPhase::Attaching
-                && conn.session == 0
+                && conn.session.id() == 0
         };
         for id in self
             .cx
@@ -306,7 +315,7 @@ impl Shard {
                 shard.cx.scheduler.orphan_writes(conn, shard.cx.now_ms);
                 shard.cx.sessions.add_read_only(conn, shard.cx.now_ms);
                 let params = SessionParams {
-                    timeout_ms: conn.timeout_ms,
+                    timeout_ms: conn.session.timeout_ms(),
                     password: conn.entropy,
                 };
                 let session = temporary_session(shard.cx.config.server, conn);

@@ -63,7 +63,7 @@ impl Handshakes {
             conn.phase
         );
         conn.phase = ConnPhase::Attaching;
-        conn.session = session;
+        conn.session.id = session;
         self.attaching.insert(conn.id, until_ms);
         self.resuming += usize::from(session != 0);
     }
@@ -80,7 +80,7 @@ impl Handshakes {
     /// Ends the connection's handshake, if that is in the pipeline.
     pub(crate) fn end_attaching(&mut self, conn: &ClientConn) {
         if self.attaching.remove(&conn.id).is_some() {
-            self.resuming -= usize::from(conn.session != 0);
+            self.resuming -= usize::from(conn.session.id() != 0);
         }
     }
 
@@ -94,7 +94,7 @@ impl Handshakes {
             (self.attaching.len(), self.resuming),
             (
                 attaching().count(),
-                attaching().filter(|conn| conn.session != 0).count()
+                attaching().filter(|conn| conn.session.id() != 0).count()
             )
         );
     }

@@ -46,12 +46,12 @@ impl SessionTable {
     }
 
     pub(crate) fn attach(&mut self, conn: &ClientConn) {
-        self.conns.insert(conn.session, conn.id);
-        self.disconnected.remove(&conn.session);
-        self.attached.insert(conn.session, ());
+        self.conns.insert(conn.session.id(), conn.id);
+        self.disconnected.remove(&conn.session.id());
+        self.attached.insert(conn.session.id(), ());
         self.shared
             .sessions()
-            .insert(conn.session, conn.peer.ip().to_canonical());
+            .insert(conn.session.id(), conn.peer.ip().to_canonical());
     }
 
     /// Returns the number of sessions from the connection's address, on all shards.
@@ -64,7 +64,7 @@ impl SessionTable {
         if conn.identity_bytes > 0 {
             self.shared
                 .sessions()
-                .count_identities(conn.session, conn.identity_bytes as u64);
+                .count_identities(conn.session.id(), conn.identity_bytes as u64);
         }
     }
 
@@ -100,15 +100,15 @@ impl SessionTable {
     }
 
     pub(crate) fn detach(&mut self, conn: &ClientConn) {
-        if self.conn_of(conn.session) != Some(conn.id) {
+        if self.conn_of(conn.session.id()) != Some(conn.id) {
             return;
         }
-        self.conns.remove(&conn.session);
+        self.conns.remove(&conn.session.id());
 
         // Nothing would remove the entry of a session that has already ended.
-        if self.attached.contains_key(&conn.session) {
+        if self.attached.contains_key(&conn.session.id()) {
             self.disconnected
-                .insert(conn.session, conn.peer.ip().to_canonical());
+                .insert(conn.session.id(), conn.peer.ip().to_canonical());
         }
     }
 
@@ -142,10 +142,10 @@ impl SessionTable {
 
     /// Records that the connection's client is alive.
     pub(crate) fn touch(&mut self, conn: &mut ClientConn, now_ms: u64) {
-        if let Some(last_active_ms) = &mut conn.reader_heard_ms {
+        if let Some(last_active_ms) = &mut conn.session.reader_heard_ms {
             *last_active_ms = now_ms;
-        } else if !conn.touched {
-            conn.touched = true;
+        } else if !conn.session.is_touched {
+            conn.session.is_touched = true;
             self.touched.push(conn.id);
         }
     }
@@ -158,21 +158,22 @@ impl SessionTable {
     ) {
         for id in std::mem::take(&mut self.touched) {
             // A connection that has closed was reported then.
-            let Some(conn) = conns.get_mut(id).filter(|conn| conn.touched) else {
+            let Some(conn) = conns.get_mut(id).filter(|conn| conn.session.is_touched) else {
                 continue;
             };
-            report(conn.session);
+            report(conn.session.id());
 
             // The server neither reads this client's pings nor waits for the client.
-            conn.touched = conn.paused && conn.unsent() == 0 && conn.phase == ConnPhase::Open;
-            if conn.touched {
+            conn.session.is_touched =
+                conn.paused && conn.output.unsent() == 0 && conn.phase == ConnPhase::Open;
+            if conn.session.is_touched {
                 self.touched.push(id);
             }
         }
     }
 
     pub(crate) fn add_read_only(&mut self, conn: &mut ClientConn, now_ms: u64) {
-        conn.reader_heard_ms = Some(now_ms);
+        conn.session.reader_heard_ms = Some(now_ms);
         self.read_only.push(conn.id);
     }
 
@@ -184,8 +185,9 @@ impl SessionTable {
                 .filter(|conn| conn.phase != ConnPhase::Closing)
         };
         let is_idle = |conn: &ClientConn| {
-            conn.reader_heard_ms
-                .is_some_and(|active_ms| now_ms > active_ms + conn.timeout_ms as u64)
+            conn.session
+                .reader_heard_ms
+                .is_some_and(|active_ms| now_ms > active_ms + conn.session.timeout_ms() as u64)
         };
         self.read_only
             .extract_if(.., |id| live(*id).is_none_or(is_idle))
@@ -196,7 +198,7 @@ impl SessionTable {
         assert!(self.shared.sessions().creating() >= self.creating.len());
         for (session, id) in &self.conns {
             assert_eq!(
-                conns.get(*id).map(|conn| (conn.session, conn.phase)),
+                conns.get(*id).map(|conn| (conn.session.id(), conn.phase)),
                 Some((*session, ConnPhase::Open))
             );
         }

@@ -46,13 +46,13 @@ impl CompletionQueue {
         }
         let zxid = txn.zxid.to_native();
         cx.actions.attach_output(conn);
-        let out = &mut conn.output;
+        let out = &mut conn.output.frames;
         match &txn.op {
             _ if step.has_skipped => return cx.on_out_of_order_response(conn),
             ArchivedOp::CreateSession { .. } | ArchivedOp::AttachSession { .. }
                 if conn.phase == ConnPhase::Attaching =>
             {
-                cx.metrics.stats.counters.sessions_resumed += u64::from(conn.session != 0);
+                cx.metrics.stats.counters.sessions_resumed += u64::from(conn.session.id() != 0);
                 match step.session {
                     Some(&SessionRecord {
                         timeout_ms,
@@ -158,11 +158,11 @@ impl CompletionQueue {
             SequencerResponse::Synced if op == BARRIER => return self.resume_later(conn.id),
             SequencerResponse::Drop => return cx.close(conn),
             SequencerResponse::Attached { session, terms } => {
-                cx.metrics.stats.counters.sessions_resumed += u64::from(conn.session != 0);
+                cx.metrics.stats.counters.sessions_resumed += u64::from(conn.session.id() != 0);
                 handshakes.on_attached(cx, conn, session, terms);
             }
             SequencerResponse::Closed => {
-                response::reply(&mut conn.output, xid, zxid, Code::OK);
+                response::reply(&mut conn.output.frames, xid, zxid, Code::OK);
                 cx.metrics.on_response(conn, xid, op, zxid, at_us);
                 return cx.close(conn);
             }
@@ -175,13 +175,13 @@ impl CompletionQueue {
                 return cx.close(conn);
             }
             SequencerResponse::Refused { code } => {
-                response::reply(&mut conn.output, xid, zxid, code);
+                response::reply(&mut conn.output.frames, xid, zxid, code);
                 cx.metrics.stats.counters.count_failed_write(code);
             }
             SequencerResponse::Synced => {
-                let mark = response::begin_reply(&mut conn.output, xid, zxid, Code::OK);
-                conn.output.extend_from_slice(&echo);
-                response::end_frame(&mut conn.output, mark);
+                let mark = response::begin_reply(&mut conn.output.frames, xid, zxid, Code::OK);
+                conn.output.frames.extend_from_slice(&echo);
+                response::end_frame(&mut conn.output.frames, mark);
             }
         }
         cx.metrics.on_response(conn, xid, op, zxid, at_us);
@@ -194,7 +194,7 @@ impl ShardContext {
     /// connection has none, and an open read-only one has abandoned its request for a session.
     fn take_submitted(&mut self, conn: &mut ClientConn, sequence: u32) -> Option<SubmittedRequest> {
         if conn.phase == ConnPhase::Closing
-            || (conn.is_read_only() && conn.phase == ConnPhase::Open)
+            || (conn.session.is_read_only() && conn.phase == ConnPhase::Open)
         {
             return None;
         }

@@ -174,7 +174,7 @@ impl SubmitQueue {
             sequence,
             route,
             opcode,
-            session: conn.session,
+            session: conn.session.id(),
             local: None,
             ids,
             body,

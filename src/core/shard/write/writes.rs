@@ -67,7 +67,7 @@ impl WriteAdmission {
 
         // Check the cost from the previous attempt first, to avoid decoding a waiting request
         // repeatedly.
-        let least_cost = conn.next_price.max(body.len() as u64);
+        let least_cost = conn.schedule.next_cost().max(body.len() as u64);
         if !cx.scheduler.may_decode(frame) || !cx.scheduler.may_submit(conn, least_cost, cx.now_us)
         {
             return Err(WaitReason::Iteration);
@@ -83,13 +83,14 @@ impl WriteAdmission {
         // An ACL with the `auth` scheme expands to all of the connection's identities.
         let cost = cost::of_write(
             &cx.state,
-            conn.session,
+            conn.session.id(),
             &request,
             body.len() + conn.ids.encoded().len(),
         );
-        let cost = (cost + conn.watchers_notified as u64 * cost::EVENT).min(WRITE_WORK_MAX);
+        let cost =
+            (cost + conn.schedule.watchers_notified() as u64 * cost::EVENT).min(WRITE_WORK_MAX);
         if !cx.scheduler.try_spend(conn, cost, cx.now_us) {
-            conn.next_price = cost;
+            conn.schedule.set_next_cost(cost);
             return Err(WaitReason::Iteration);
         }
         if cost >= BULK_WORK_MIN && cx.keeper.rules.removed_weight_max > REMOVE_NODES_MAX {

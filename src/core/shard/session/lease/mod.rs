@@ -82,14 +82,14 @@ impl ShardLease {
 impl ShardContext {
     fn lease_verdict(&self, conn: &ClientConn) -> LeaseVerdict {
         let timeout_ms = match conn.phase {
-            ConnPhase::Open | ConnPhase::Attaching => conn.timeout_ms,
+            ConnPhase::Open | ConnPhase::Attaching => conn.session.timeout_ms(),
             ConnPhase::Parked { request, .. } => request.timeout_ms,
             ConnPhase::Handshake | ConnPhase::FourLetter | ConnPhase::Closing => return conn.lease,
         };
 
         // A read-only client has been told that its server has no quorum.
         let overrun_ms = self.lease.overrun_ms(timeout_ms);
-        if overrun_ms == 0 || conn.is_read_only() {
+        if overrun_ms == 0 || conn.session.is_read_only() {
             return LeaseVerdict::Respond;
         }
 
@@ -102,7 +102,7 @@ impl ShardContext {
         // A sequencer that runs closes the server to clients by itself, after `leaderless_ms`.
         let server = &self.lease.server;
         let is_tied_to_server = self.config.local_sessions
-            && self.state.session(conn.session).is_none()
+            && self.state.session(conn.session.id()).is_none()
             && server.is_sequencer_running(self.now_ms);
         let is_write = |request: &QueuedRequest| matches!(request, QueuedRequest::Submitted(_));
         if is_tied_to_server && !conn.pending.iter().any(is_write) {
