@@ -561,7 +561,8 @@ fn no_write_does_more_than_it_was_charged_for() {
             .conns()
             .find(|conn| conn.id == one.conn)
             .unwrap()
-            .session;
+            .session
+            .id();
         let charged = cost::of_write(server.shards[0].state(), session, &request, record.len());
         server.send(one, 1, &request);
         server.prepare();
