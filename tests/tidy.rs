@@ -65,6 +65,7 @@ const UNSAFE_ALLOWED: &[&str] = &[
     "src/runtime/channel/mesh/mod.rs",
     "src/runtime/channel/commit_ring.rs",
     "src/runtime/os/sys.rs",
+    "src/host/clock.rs",
     "src/host/process.rs",
     "src/auth/gssapi.rs",
     "src/cli/recipes/sys.rs",

@@ -23,6 +23,7 @@ impl CpuTimes {
         CpuTimes::parse(&std::fs::read_to_string("/proc/stat").unwrap_or_default())
     }
 
+    /// `procfs::KernelStats` drops the CPUs' numbers, which have gaps if some are offline.
     fn parse(text: &str) -> CpuTimes {
         let cpu = |line: &str| {
             let (number, ticks) = line.strip_prefix("cpu")?.split_once(' ')?;

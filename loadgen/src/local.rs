@@ -17,8 +17,8 @@ use crate::run::{run_once, spec_of};
 use crate::server::Server;
 use crate::spec::WorkloadSpec;
 use crate::trace::TraceFile;
+use falconer_host::machine::Machine;
 use falconer_host::process::{self, die_with_parent};
-use falconer_host::topology::CpuTopology;
 use std::cell::Cell;
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -93,10 +93,11 @@ impl<'a> LocalBench<'a> {
             .clone()
             .or(beside_this_program)
             .unwrap_or_else(|| "falconer".into());
-        let mut machine = CpuTopology::of_this_machine();
+        let mut machine = Machine::detect();
         // Hardware threads of one core stay on the same side.
         machine.cpus.sort_by_key(|cpu| cpu.core);
-        let all: Vec<usize> = machine.cpus.iter().map(|cpu| cpu.number).collect();
+        let all = machine.allowed();
+        let machine_cpus = machine.quota.unwrap_or(all.len());
         let (server_cpus, generator_cpus) =
             match all.len().saturating_sub(generator_threads as usize) {
                 0 => (all.clone(), all),
@@ -105,8 +106,8 @@ impl<'a> LocalBench<'a> {
         let cpus = match options.restart {
             Some(_) => options
                 .server_cpus
-                .map_or(machine.time, |cpus| cpus as usize),
-            None => (server_cpus.len().min(machine.time) / options.ensemble.unwrap_or(1) as usize)
+                .map_or(machine_cpus, |cpus| cpus as usize),
+            None => (server_cpus.len().min(machine_cpus) / options.ensemble.unwrap_or(1) as usize)
                 .max(1),
         };
         LocalBench {
@@ -115,7 +116,7 @@ impl<'a> LocalBench<'a> {
             server_cpus,
             generator_cpus,
             cpus,
-            machine_cpus: machine.time,
+            machine_cpus,
             is_changed: Cell::new(false),
             interrupted,
         }

@@ -7,10 +7,9 @@ use crate::cpu_times::{CpuTime, CpuTimes, TICK_NS};
 use crate::security::Security;
 use crate::server::Server;
 use crate::server_metrics::{self, ServerMetrics};
-use falconer_host::cpu_list::parse_cpu_list;
+use procfs::process::{Process, Schedstat};
+use procfs::{FromRead, ProcError};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::path::Path;
 
 /// Maximum rounding error between two readings of the user and system counters.
 const ROUNDING_NS: u64 = 4 * TICK_NS;
@@ -27,8 +26,8 @@ pub(crate) struct ProcessError {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ProcessSample {
     /// Run time of each live thread, in nanoseconds.
-    threads: BTreeMap<u32, u64>,
-    names: BTreeMap<u32, String>,
+    threads: BTreeMap<i32, u64>,
+    names: BTreeMap<i32, String>,
     /// The CPUs on which any of the threads may run.
     cpus: BTreeSet<usize>,
     /// Run time of all threads, including exited ones, with tick resolution.
@@ -45,44 +44,40 @@ impl ProcessSample {
         let mut threads = BTreeMap::new();
         let mut names = BTreeMap::new();
         let mut cpus = BTreeSet::new();
-        let tasks = fs::read_dir(format!("/proc/{pid}/task")).map_err(|e| error(e.to_string()))?;
-        for task in tasks.flatten() {
+        let unreadable = |cause: ProcError| error(cause.to_string());
+        let process = Process::new(pid.cast_signed()).map_err(unreadable)?;
+        for task in process.tasks().map_err(unreadable)?.flatten() {
             // A thread may exit after the directory is listed.
-            let Ok(text) = fs::read_to_string(task.path().join("schedstat")) else {
+            let (Ok(times), Ok(stat)) = (task.schedstat(), task.stat()) else {
                 continue;
             };
-            let (Some(tid), Some(run_ns)) = (
-                task.file_name().to_str().and_then(|name| name.parse().ok()),
-                first_number(&text),
-            ) else {
-                continue;
-            };
-            threads.insert(tid, run_ns);
-            cpus.extend(allowed_cpus(&task.path()).unwrap_or_default());
-            names.insert(
-                tid,
-                fs::read_to_string(task.path().join("comm"))
-                    .unwrap_or_default()
-                    .trim_end()
-                    .to_string(),
-            );
+            threads.insert(task.tid, times.sum_exec_runtime);
+            // `status` would cut a name such as `SyncThread:0` at the colon.
+            names.insert(task.tid, stat.comm);
+
+            let allowed = task
+                .status()
+                .ok()
+                .and_then(|status| status.cpus_allowed_list);
+            for (first, last) in allowed.unwrap_or_default() {
+                cpus.extend(first as usize..=last as usize);
+            }
         }
         if threads.is_empty() {
             return Err(error(
                 "no readable thread in /proc (does the kernel have schedstat?)".into(),
             ));
         }
-        let process_cpu_ns =
-            process_cpu_ns(pid).ok_or_else(|| error("no readable stat in /proc".into()))?;
-        let rss_bytes =
-            rss_bytes(pid).ok_or_else(|| error("no readable resident set in /proc".into()))?;
+
+        let stat = process.stat().map_err(unreadable)?;
+        let rss_bytes = exact_rss_bytes(&process).unwrap_or(stat.rss * procfs::page_size());
         Ok(ProcessSample {
             threads,
             names,
             cpus,
-            process_cpu_ns,
+            process_cpu_ns: (stat.utime + stat.stime) * TICK_NS,
             rss_bytes,
-            disk_bytes: disk_bytes(pid).unwrap_or(0),
+            disk_bytes: process.io().map_or(0, |io| io.write_bytes),
         })
     }
 
@@ -116,53 +111,16 @@ impl ProcessSample {
     }
 }
 
-/// Returns user plus system time. The command name before these fields can contain anything, but
-/// ends at the last parenthesis.
-fn process_cpu_ns(pid: u32) -> Option<u64> {
-    let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let mut fields = text.rsplit_once(')')?.1.split_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some((user + system) * TICK_NS)
-}
-
-fn allowed_cpus(task: &Path) -> Option<Vec<usize>> {
-    let text = fs::read_to_string(task.join("status")).ok()?;
-    let list = text
-        .lines()
-        .find_map(|line| line.strip_prefix("Cpus_allowed_list:"))?;
-    parse_cpu_list(list.trim())
-}
-
-fn first_number(text: &str) -> Option<u64> {
-    text.split_whitespace().next()?.parse().ok()
-}
-
-/// Prefers the exact `smaps_rollup`, and falls back to the estimate in `status`, which needs fewer
-/// permissions.
-fn rss_bytes(pid: u32) -> Option<u64> {
-    let from = |file: &str, field: &str| {
-        let text = fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
-        let line = text.lines().find_map(|line| line.strip_prefix(field))?;
-        Some(first_number(line)? * 1024)
-    };
-    from("smaps_rollup", "Rss:").or_else(|| from("status", "VmRSS:"))
+/// Needs more permissions than the estimate in `stat`.
+fn exact_rss_bytes(process: &Process) -> Option<u64> {
+    let rollup = process.smaps_rollup().ok()?.memory_map_rollup;
+    rollup.0.first()?.extension.map.get("Rss").copied()
 }
 
 /// Returns the calling thread's total run time and run queue wait, in nanoseconds.
 pub(crate) fn thread_run_wait_ns() -> Option<(u64, u64)> {
-    let text = fs::read_to_string("/proc/thread-self/schedstat").ok()?;
-    let mut numbers = text.split_whitespace().map(str::parse);
-    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
-}
-
-/// Returns the bytes that a process has written to disk, or `None` if that is unavailable or not
-/// permitted.
-fn disk_bytes(pid: u32) -> Option<u64> {
-    let text = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-    text.lines()
-        .find_map(|line| line.strip_prefix("write_bytes:"))
-        .and_then(first_number)
+    let times = Schedstat::from_file("/proc/thread-self/schedstat").ok()?;
+    Some((times.sum_exec_runtime, times.run_delay))
 }
 
 /// The server processes to sample in addition to this one, and the endpoints to query for metrics.
@@ -343,7 +301,7 @@ mod tests {
 
     #[test]
     fn threads_that_exit_between_samples_do_not_reduce_cpu_time() {
-        let sample = |threads: &[(u32, u64)]| ProcessSample {
+        let sample = |threads: &[(i32, u64)]| ProcessSample {
             threads: threads.iter().copied().collect(),
             ..ProcessSample::default()
         };

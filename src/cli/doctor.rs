@@ -12,10 +12,13 @@ use crate::terminal::LineWidth;
 use crate::terminal::table::aligned;
 use clap::Args;
 use falconer_config::Settings;
+use falconer_host::mounts::mount_of;
+use falconer_host::names::kernel_release;
 use falconer_runtime::probe;
 use falconer_runtime::resources::{ResourcePlan, SystemLimits};
 use falconer_runtime::{EPOLL_COST, Machine, ThreadPlacement, locked_memory};
 use hdrhistogram::Histogram;
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -131,7 +134,7 @@ fn check_machine(data_dir: &Path) -> Vec<DoctorFinding> {
     defaults.data.log_dir = data_dir.into();
     let placements = ThreadPlacement::plan(&machine, &defaults);
     let cores = placements.cores().len();
-    let release = kernel_file("/proc/sys/kernel/osrelease").unwrap_or_default();
+    let release = kernel_release();
     let mut found = vec![match probe(cores) {
         Ok(()) => good(format!(
             "Linux {release}: io_uring supports everything the server needs on {cores} cores"
@@ -291,14 +294,13 @@ fn check_disk(dir: &Path, length: Duration) -> Vec<DoctorFinding> {
         Err(error) => return vec![bad(format!("{}: {error}", dir.display()))],
     };
     let mut found = Vec::new();
-    let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    if let Some((kind, options)) = dir
-        .canonicalize()
-        .ok()
-        .and_then(|dir| mount_of(&mounts, &dir))
-    {
-        found.push(check_file_system(&kind));
-        found.extend(options.split(',').filter_map(check_mount_option));
+    if let Some(mount) = mount_of(dir) {
+        found.push(check_file_system(&mount.fs_type));
+        let options = mount.super_options.into_iter();
+        let options: BTreeSet<String> = options
+            .map(|(name, value)| value.map_or(name.clone(), |value| format!("{name}={value}")))
+            .collect();
+        found.extend(options.iter().filter_map(|text| check_mount_option(text)));
     }
     found.extend(write_cache(metadata.dev()));
     if length.is_zero() {
@@ -319,19 +321,6 @@ advice("O_DIRECT: not supported by the file system: log writes go through the pa
         ))),
     }
     found
-}
-
-/// Returns the file system type and options of the mount that contains `path`.
-fn mount_of(mounts: &str, path: &Path) -> Option<(String, String)> {
-    let fields = mounts
-        .lines()
-        .map(|line| line.split(' ').collect::<Vec<_>>())
-        .filter(|fields| fields.len() >= 4);
-    // A later mount hides an earlier one at the same mount point.
-    let best = fields
-        .filter(|fields| path.starts_with(fields[1]))
-        .max_by_key(|fields| fields[1].len())?;
-    Some((best[2].to_string(), best[3].to_string()))
 }
 
 fn check_file_system(kind: &str) -> DoctorFinding {
@@ -458,21 +447,6 @@ mod tests {
         latencies.record_n(100_000, 10_000).unwrap();
         latencies.record(5_000_000_000).unwrap();
         assert_eq!(check_write_latency(&latencies).verdict, DoctorVerdict::Bad);
-    }
-
-    #[test]
-    fn the_longest_matching_mount_point_is_used() {
-        let mounts =
-            "/dev/a / ext4 rw 0 0\ntmpfs /var tmpfs rw 0 0\n/dev/b /var/lib xfs rw,noatime 0 0\n";
-        let kind = |path: &str| mount_of(mounts, Path::new(path)).unwrap().0;
-        assert_eq!(
-            [
-                kind("/var/lib/falconer"),
-                kind("/var/library"),
-                kind("/home")
-            ],
-            ["xfs", "tmpfs", "ext4"]
-        );
     }
 
     #[test]

@@ -2,13 +2,15 @@
 //! hierarchy.
 
 use crate::cpu_list::parse_cpu_list;
+use crate::mounts;
+use procfs::ProcessCGroup;
+use procfs::process::{MountInfo, Process};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Returns the lowest memory limit of this process's cgroup and its ancestors, if there is one.
 pub fn memory_limit() -> Option<u64> {
-    let read = |path| fs::read_to_string(path).unwrap_or_default();
-    lowest_limit(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"))
+    Hierarchies::of_this_process().memory_limit()
 }
 
 /// The entries of `memory.stat` that the kernel cannot drop, in versions 1 and 2. The lists of
@@ -36,19 +38,12 @@ pub(crate) struct LimitingGroups {
 impl LimitingGroups {
     /// Finds those whose limit is below `machine_bytes`.
     pub(crate) fn find(machine_bytes: u64) -> LimitingGroups {
-        let read = |path| fs::read_to_string(path).unwrap_or_default();
-        LimitingGroups::below(
-            machine_bytes,
-            &read("/proc/self/cgroup"),
-            &read("/proc/self/mountinfo"),
-        )
+        LimitingGroups::below(machine_bytes, &Hierarchies::of_this_process())
     }
 
-    fn below(machine_bytes: u64, groups: &str, mounts: &str) -> LimitingGroups {
-        let limit_files = mounts
-            .lines()
-            .filter_map(|mount| controller_files(groups, mount, &MEMORY))
-            .flatten()
+    fn below(machine_bytes: u64, hierarchies: &Hierarchies) -> LimitingGroups {
+        let limit_files = hierarchies
+            .files(&MEMORY)
             .filter(|file| read_limit(file).is_some_and(|bytes| bytes < machine_bytes))
             .collect();
         LimitingGroups { limit_files }
@@ -88,15 +83,12 @@ pub struct SocketMemory {
 impl SocketMemory {
     /// Finds the statistics of this process's cgroup, if it is of version 2.
     pub fn find() -> Option<SocketMemory> {
-        let read = |path| fs::read_to_string(path).unwrap_or_default();
-        SocketMemory::nearest(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"))
+        SocketMemory::nearest(&Hierarchies::of_this_process())
     }
 
-    fn nearest(groups: &str, mounts: &str) -> Option<SocketMemory> {
-        mounts
-            .lines()
-            .filter_map(|mount| controller_files(groups, mount, &MEMORY_STAT))
-            .flatten()
+    fn nearest(hierarchies: &Hierarchies) -> Option<SocketMemory> {
+        hierarchies
+            .files(&MEMORY_STAT)
             .find(|file| file.exists())
             .map(|stat_file| SocketMemory { stat_file })
     }
@@ -112,19 +104,12 @@ impl SocketMemory {
 
 /// Returns the CPUs to which this process's cgroup confines it.
 pub fn cpuset() -> Option<Vec<usize>> {
-    let read = |path| fs::read_to_string(path).unwrap_or_default();
-    nearest_cpuset(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"))
+    Hierarchies::of_this_process().nearest_list(&CPUSET)
 }
 
 /// Returns the NUMA nodes on which this process's cgroup lets it allocate memory.
 pub(crate) fn memory_nodes() -> Option<Vec<usize>> {
-    let read = |path| fs::read_to_string(path).unwrap_or_default();
-    read_values(
-        &read("/proc/self/cgroup"),
-        &read("/proc/self/mountinfo"),
-        &MEMORY_NODES,
-    )
-    .find_map(|text| parse_cpu_list(&text))
+    Hierarchies::of_this_process().nearest_list(&MEMORY_NODES)
 }
 
 /// A controller's name, and its files in versions 1 and 2.
@@ -151,62 +136,81 @@ const MEMORY_NODES: Controller = Controller {
     files: [&["cpuset.effective_mems"], &["cpuset.mems.effective"]],
 };
 
-fn lowest_limit(groups: &str, mounts: &str) -> Option<u64> {
-    // Without a limit, version 2 reports "max" and version 1 a huge number.
-    read_values(groups, mounts, &MEMORY)
-        .filter_map(|text| text.trim().parse().ok())
-        .min()
+/// A process's group in each hierarchy, and the mounts that may show it.
+struct Hierarchies {
+    groups: Vec<ProcessCGroup>,
+    mounts: Vec<MountInfo>,
 }
 
-fn nearest_cpuset(groups: &str, mounts: &str) -> Option<Vec<usize>> {
-    read_values(groups, mounts, &CPUSET).find_map(|text| parse_cpu_list(&text))
-}
-
-fn read_values(
-    groups: &str,
-    mounts: &str,
-    controller: &Controller,
-) -> impl Iterator<Item = String> {
-    let files = mounts
-        .lines()
-        .filter_map(move |mount| controller_files(groups, mount, controller))
-        .flatten();
-    files.filter_map(|file| fs::read_to_string(file).ok())
-}
-
-/// Returns the controller's files below `mount`, which is a line of mountinfo, from this process's
-/// group upwards.
-fn controller_files(groups: &str, mount: &str, wanted: &Controller) -> Option<Vec<PathBuf>> {
-    let (place, file_system) = mount.split_once(" - ")?;
-    let place: Vec<_> = place.split(' ').collect();
-    let file_system: Vec<_> = file_system.split(' ').collect();
-    let (controller, names) = match file_system[..] {
-        ["cgroup2", ..] => ("", wanted.files[1]),
-        ["cgroup", _, options] if options.split(',').any(|option| option == wanted.name) => {
-            (wanted.name, wanted.files[0])
+impl Hierarchies {
+    fn of_this_process() -> Hierarchies {
+        let groups = Process::myself().and_then(|process| process.cgroups());
+        Hierarchies {
+            groups: groups.map(|groups| groups.0).unwrap_or_default(),
+            mounts: mounts::all(),
         }
-        _ => return None,
-    };
-    let mut groups = groups
-        .lines()
-        .filter_map(|line| line.split_once(':')?.1.split_once(':'));
-    let (_, group) =
-        groups.find(|(controllers, _)| controllers.split(',').any(|name| name == controller))?;
-    // A container may have only its own group mounted.
-    let root = place.get(3)?;
-    let point = Path::new(place.get(4)?);
-    let dir = point.join(Path::new(group).strip_prefix(root).ok()?);
-    Some(
-        dir.ancestors()
-            .take_while(|dir| dir.starts_with(point))
-            .flat_map(|dir| names.iter().map(|name| dir.join(name)))
-            .collect(),
-    )
+    }
+
+    fn memory_limit(&self) -> Option<u64> {
+        // Without a limit, version 2 reports "max" and version 1 a huge number.
+        let files = self.files(&MEMORY);
+        files.filter_map(|file| read_limit(&file)).min()
+    }
+
+    fn nearest_list(&self, controller: &Controller) -> Option<Vec<usize>> {
+        self.files(controller)
+            .find_map(|file| parse_cpu_list(&fs::read_to_string(file).ok()?))
+    }
+
+    /// Returns the controller's files, from the process's group upwards.
+    fn files(&self, controller: &Controller) -> impl Iterator<Item = PathBuf> {
+        self.mounts
+            .iter()
+            .filter_map(|mount| self.files_below(mount, controller))
+            .flatten()
+    }
+
+    fn files_below(&self, mount: &MountInfo, controller: &Controller) -> Option<Vec<PathBuf>> {
+        let mut groups = self.groups.iter();
+        let has_controller =
+            |group: &&ProcessCGroup| group.controllers.iter().any(|name| name == controller.name);
+        let (group, names) = match mount.fs_type.as_str() {
+            "cgroup" if mount.super_options.contains_key(controller.name) => {
+                (groups.find(has_controller)?, controller.files[0])
+            }
+            "cgroup2" => (
+                groups.find(|group| group.hierarchy == 0)?,
+                controller.files[1],
+            ),
+            _ => return None,
+        };
+
+        // A container may have only its own group mounted.
+        let below_root = Path::new(&group.pathname).strip_prefix(&mount.root).ok()?;
+        let dir = mount.mount_point.join(below_root);
+        let files = dir
+            .ancestors()
+            .take_while(|dir| dir.starts_with(&mount.mount_point))
+            .flat_map(|dir| names.iter().map(|name| dir.join(name)));
+        Some(files.collect())
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use procfs::{FromBufRead, ProcessCGroups};
+
+    fn hierarchies(groups: &str, mountinfo: &str) -> Hierarchies {
+        Hierarchies {
+            groups: ProcessCGroups::from_buf_read(groups.as_bytes()).unwrap().0,
+            mounts: mounts::parse(mountinfo.as_bytes()),
+        }
+    }
+
+    fn lowest_limit(groups: &str, mountinfo: &str) -> Option<u64> {
+        hierarchies(groups, mountinfo).memory_limit()
+    }
 
     #[test]
     fn finds_the_lowest_limit_in_either_version() {
@@ -255,17 +259,24 @@ mod tests {
             lowest_limit("4:cpu,memory:/docker/1f\n", &one("/docker/1f")),
             Some(900)
         );
+        // systemd escapes a dash in a unit's name, and mountinfo escapes that backslash.
+        assert_eq!(
+            lowest_limit("4:cpu,memory:/a\\x2db/pod\n", &one("/a\\134x2db")),
+            Some(500)
+        );
         assert_eq!(lowest_limit("0::/pod/server\n", &two), Some(700));
         assert_eq!(lowest_limit("0::/pod/throttled\n", &two), Some(300));
         assert_eq!(lowest_limit("0::/\n", &two), None);
-        assert_eq!(nearest_cpuset("0::/pod/server\n", &two), Some(vec![2, 3]));
 
-        let sockets = SocketMemory::nearest("0::/pod/server\n", &two).unwrap();
+        let server = hierarchies("0::/pod/server\n", &two);
+        assert_eq!(server.nearest_list(&CPUSET), Some(vec![2, 3]));
+        let sockets = SocketMemory::nearest(&server).unwrap();
         assert_eq!(sockets.bytes(), 80);
 
         // The fullest group counts, although another has a lower limit.
-        let available =
-            |groups, mounts: &str| LimitingGroups::below(1000, groups, mounts).available_bytes();
+        let available = |groups, mounts: &str| {
+            LimitingGroups::below(1000, &hierarchies(groups, mounts)).available_bytes()
+        };
         assert_eq!(
             available("4:cpu,memory:/pod/server\n", &one("/")),
             Some(150)

@@ -1,12 +1,6 @@
-//! Durations: those on the command line, whose units `humantime` defines, and the time since boot.
+//! Durations on the command line, whose units `humantime` defines.
 
-use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
-
-/// Returns `CLOCK_BOOTTIME`. Unlike `Instant`, it includes the time that the machine was suspended.
-pub fn boot_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::Boottime)).expect("the clock is not negative")
-}
 
 /// Parses a duration such as 500ms, 1.5s, 30d or 1h30m. A bare number means seconds.
 ///

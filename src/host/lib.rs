@@ -3,15 +3,17 @@
 //! its terminal.
 
 pub mod cgroup;
+pub mod clock;
 pub mod cpu_list;
 pub mod disk;
 pub mod duration;
 pub mod escape;
 pub mod machine;
 pub mod memory;
+pub mod mounts;
+pub mod names;
 pub mod password_options;
 pub mod process;
 pub mod table;
-pub mod topology;
 pub mod user;
 pub mod version;

@@ -1,7 +1,12 @@
-//! Measures how much more memory this process can get, given what all programs use.
+//! Measures the machine's memory, and how much more this process can get beside all other programs.
 
 use crate::cgroup::LimitingGroups;
 use std::fs;
+
+/// Returns the size of the machine's memory, or `None` if the kernel does not tell.
+pub fn machine_bytes() -> Option<u64> {
+    meminfo_bytes("MemTotal:")
+}
 
 /// The machine and the cgroups that limit this process.
 pub struct AvailableMemory {
@@ -11,7 +16,7 @@ pub struct AvailableMemory {
 impl AvailableMemory {
     pub fn find() -> AvailableMemory {
         AvailableMemory {
-            groups: LimitingGroups::find(meminfo_bytes("MemTotal:").unwrap_or(u64::MAX)),
+            groups: LimitingGroups::find(machine_bytes().unwrap_or(u64::MAX)),
         }
     }
 
@@ -26,6 +31,7 @@ impl AvailableMemory {
     }
 }
 
+/// `procfs::Meminfo` requires fields that a sandbox such as gVisor does not report.
 fn meminfo_bytes(name: &str) -> Option<u64> {
     let text = fs::read_to_string("/proc/meminfo").ok()?;
     let rest = text.lines().find_map(|line| line.strip_prefix(name))?;

@@ -9,7 +9,7 @@ use crate::audit::AuditLog;
 use crate::channel::atomic::Padded;
 use crate::channel::mesh::SleepFlag;
 use crate::os::listener::ConnectionRegistry;
-use crate::os::sys::{self, Waker};
+use crate::os::sys::Waker;
 use crate::peer::links::{PeerConnector, PeerLink};
 use crate::peer::queries::PeerQueryMessage;
 use crate::peer::send_thread::SendResult;
@@ -40,6 +40,7 @@ use falconer_core::timing::LatencyHistogram;
 use falconer_core::timing::Log;
 use falconer_core::watch::WatchFilter;
 use falconer_core::watch::WatchTableCursor;
+use falconer_host::clock::boot_time;
 use falconer_tree::{TreeDamage, TreeView};
 use falconer_wire::members::{Member, Members};
 use falconer_wire::record::AuthId;
@@ -348,7 +349,7 @@ pub(crate) struct ServerShared {
     pub(crate) load_permit: LoadPermit,
     pub(crate) lease: Arc<ServerLease>,
     rates: Mutex<Arc<RateLimiter>>,
-    /// On the clock of [`sys::time_since_boot`], so that a lease also ends during a suspension.
+    /// On the clock of [`boot_time`], so that a lease also ends during a suspension.
     started: Duration,
     /// This server's line in the membership that it has loaded, if it has one.
     pub(crate) loaded_line: OnceLock<Member>,
@@ -394,7 +395,7 @@ impl ServerShared {
             load_permit: LoadPermit::default(),
             lease: Arc::default(),
             rates: Mutex::default(),
-            started: sys::time_since_boot(),
+            started: boot_time(),
             loaded_line: OnceLock::new(),
             admin_address: OnceLock::new(),
             admin_thread: OnceLock::new(),
@@ -407,7 +408,7 @@ impl ServerShared {
 
     #[inline]
     pub(crate) fn uptime(&self) -> Uptime {
-        let us = (sys::time_since_boot() - self.started).as_micros() as u64;
+        let us = (boot_time() - self.started).as_micros() as u64;
         Uptime { ms: us / 1000, us }
     }
 

@@ -52,7 +52,6 @@ pub use os::sys::{
     Waker, die_with_parent, hash_seed, locked_memory, raise_open_files, send_signal,
     use_small_pages,
 };
-pub use os::topology::CpuTopology;
 pub use peer::{driver as peers, links};
 pub use probe::{EPOLL_COST, probe};
 pub use start::{Endpoints, ServeOptions, serve};

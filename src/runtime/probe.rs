@@ -7,7 +7,9 @@ use crate::logging;
 use crate::os::sys::{self, Waker};
 use crate::ring::{IoBackend, RECEIVE_BUFFER_BYTES, Uring};
 use falconer_config::IoRuntime;
+use falconer_host::names::kernel_release;
 use io_uring::{Probe, opcode};
+use procfs::process::Process;
 use std::io;
 use std::sync::Arc;
 
@@ -203,24 +205,16 @@ fn unsupported(found: String, missing: &'static str) -> ProbeError {
     )))
 }
 
-fn proc_value(path: &str) -> Option<String> {
-    std::fs::read_to_string(path)
-        .ok()
-        .map(|text| text.trim().to_string())
-}
-
 /// Returns true if this process has a seccomp filter. Podman's profile returns ENOSYS for forbidden
 /// calls.
 fn is_filtered() -> bool {
-    proc_value("/proc/self/status").is_some_and(|status| status.contains("\nSeccomp:\t2"))
+    let status = Process::myself().and_then(|process| process.status());
+    status.is_ok_and(|status| status.seccomp == Some(libc::SECCOMP_MODE_FILTER))
 }
 
 fn disabled() -> Option<String> {
-    proc_value("/proc/sys/kernel/io_uring_disabled").filter(|level| level != "0")
-}
-
-fn kernel_release() -> String {
-    proc_value("/proc/sys/kernel/osrelease").unwrap_or_else(|| "of unknown version".into())
+    let level = std::fs::read_to_string("/proc/sys/kernel/io_uring_disabled").ok()?;
+    Some(level.trim().to_owned()).filter(|level| level != "0")
 }
 
 #[cfg(test)]

@@ -413,7 +413,7 @@ impl fmt::Display for ResourcePlan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::os::topology::CpuTopology;
+    use crate::Machine;
 
     const AMPLE: SystemLimits = SystemLimits {
         descriptors: 100_000,
@@ -435,7 +435,7 @@ mod tests {
         ResourcePlan::divide(
             system,
             &config,
-            &ThreadPlacement::plan(&(&CpuTopology::of_this_machine()).into(), &config),
+            &ThreadPlacement::plan(&Machine::detect(), &config),
         )
     }
 

@@ -6,6 +6,8 @@
 //! procfs there are no figures.
 
 use falconer_admin::threads::{ThreadLoads, ThreadStats};
+use procfs::FromRead;
+use procfs::process::Schedstat;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -90,11 +92,10 @@ struct MonitoredThread {
 
 impl MonitoredThread {
     fn read(&self) -> Option<ThreadTimes> {
-        let text = std::fs::read_to_string(&self.schedstat).ok()?;
-        let mut numbers = text.split(' ').map(|number| number.parse().ok());
+        let times = Schedstat::from_file(&self.schedstat).ok()?;
         Some(ThreadTimes {
-            run: numbers.next()??,
-            wait: numbers.next()??,
+            run: times.sum_exec_runtime,
+            wait: times.run_delay,
             poll: self.poll_time.0.load(Ordering::Relaxed),
         })
     }

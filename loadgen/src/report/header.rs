@@ -8,8 +8,10 @@ use crate::security::Security;
 use crate::server::Server;
 use crate::server_metrics::four_letters;
 use falconer_host::disk::durable_writes;
+use falconer_host::memory::machine_bytes;
+use falconer_host::names::{host_name, kernel_release};
+use procfs::{CpuInfo, Current, LoadAverage};
 use serde::{Deserialize, Serialize};
-use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
@@ -88,14 +90,10 @@ impl RunEnvironment {
     ) -> Result<RunEnvironment, String> {
         let query = |server, word| four_letters(server, security, word).unwrap_or_default();
         let responses: Vec<String> = servers.iter().map(|server| query(server, "srvr")).collect();
-        let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-        let line = |text: &str, name: &str| {
-            let found = text.lines().find_map(|line| line.strip_prefix(name));
-            found.map_or(String::new(), |rest| {
-                rest.trim_start_matches([' ', '\t', ':']).to_string()
-            })
-        };
-        let memory = line(&read("/proc/meminfo"), "MemTotal");
+        let cpus = CpuInfo::current().ok();
+        let cpu = cpus.as_ref().and_then(|cpus| cpus.model_name(0));
+        let load_text =
+            |load: LoadAverage| format!("{:.2} {:.2} {:.2}", load.one, load.five, load.fifteen);
         Ok(RunEnvironment {
             command: shown_command_line(std::env::args()),
             generator: format!("falconer-loadgen {}", env!("CARGO_PKG_VERSION")),
@@ -117,21 +115,12 @@ impl RunEnvironment {
             },
             round_trip_us: round_trip_us(&servers[0], security),
             disk: disk.map(DiskProbe::of).transpose()?,
-            host: read("/proc/sys/kernel/hostname").trim().to_string(),
-            kernel: read("/proc/sys/kernel/osrelease").trim().to_string(),
-            cpu: line(&read("/proc/cpuinfo"), "model name"),
+            host: host_name(),
+            kernel: kernel_release(),
+            cpu: cpu.unwrap_or_default().into(),
             cores: std::thread::available_parallelism().map_or(0, usize::from),
-            memory_mb: memory
-                .split(' ')
-                .next()
-                .and_then(|kb| kb.parse::<u64>().ok())
-                .unwrap_or(0)
-                / 1024,
-            load_average: read("/proc/loadavg")
-                .split(' ')
-                .take(3)
-                .collect::<Vec<_>>()
-                .join(" "),
+            memory_mb: machine_bytes().unwrap_or(0) >> 20,
+            load_average: LoadAverage::current().map(load_text).unwrap_or_default(),
         })
     }
 

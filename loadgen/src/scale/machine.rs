@@ -1,6 +1,7 @@
 //! Describes what was measured: the server's version and I/O back end, the CPUs and the disk.
 
 use crate::report::{DiskProbe, RunEnvironment, us_text};
+use falconer_host::mounts::mount_of;
 use serde::Serialize;
 use std::path::Path;
 
@@ -18,12 +19,10 @@ impl Disk {
     /// Examines the disk of a local directory, which takes two seconds. The first run reports a
     /// directory that cannot be used.
     pub(super) fn of(dir: &Path) -> Disk {
-        let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-        let mount = dir.canonicalize().ok();
-        let (device, file_system) = mount.and_then(|dir| mount_of(&mounts, &dir)).unzip();
+        let mount = mount_of(dir);
         Disk {
-            file_system,
-            device,
+            file_system: mount.as_ref().map(|mount| mount.fs_type.clone()),
+            device: mount.map(|mount| mount.mount_source.unwrap_or_else(|| "none".into())),
             fsync_us: DiskProbe::of(dir).ok().map(|probe| probe.p50_us),
         }
     }
@@ -39,21 +38,6 @@ impl Disk {
         let parts: Vec<String> = name.into_iter().chain(fsync).collect();
         (!parts.is_empty()).then(|| format!("Disk: {}.", parts.join(", ")))
     }
-}
-
-/// Returns the device and the file system of the mount that holds `dir`.
-fn mount_of(mounts: &str, dir: &Path) -> Option<(String, String)> {
-    let holding = mounts.lines().filter_map(|line| {
-        let [device, point, file_system, ..] = line.split(' ').collect::<Vec<_>>()[..] else {
-            return None;
-        };
-        let point = point.replace("\\040", " ");
-        dir.starts_with(&point)
-            .then_some((point.len(), device, file_system))
-    });
-    // Of several mounts at one point, the last hides the others.
-    let (_, device, file_system) = holding.max_by_key(|(length, ..)| *length)?;
-    Some((device.into(), file_system.into()))
 }
 
 /// The servers and their machine.
@@ -86,21 +70,5 @@ impl Machine {
         let server = [format!("Falconer {version}{backend}.")].into_iter();
         let server: Vec<String> = server.chain(disk).collect();
         vec![server.join(" "), self.division.clone()]
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_innermost_and_latest_mount_holds_a_directory() {
-        let mounts = "/dev/a / ext4 rw\n/dev/b /my\\040disk xfs rw\ntmpfs /my\\040disk tmpfs rw\n\
-                      /dev/c /my btrfs rw\n";
-        let file_system = |dir: &str| mount_of(mounts, Path::new(dir)).unwrap().1;
-        assert_eq!(
-            ["/my disk/x", "/my/x", "/mine"].map(file_system),
-            ["tmpfs", "btrfs", "ext4"]
-        );
     }
 }

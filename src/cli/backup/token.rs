@@ -3,10 +3,13 @@
 //! A local listener can name any data directory, so the token in it is sent only if the kernel
 //! confirms that the listener is the server of that directory.
 
+use procfs::net::{TcpNetEntries, TcpNetEntry};
+use procfs::process::{FDInfo, FDTarget, Process, all_processes};
+use procfs::{FromBufReadSI, current_system_info};
 use std::cell::RefCell;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -70,83 +73,48 @@ impl LocalToken {
 
 /// Returns the sockets that can accept a connection to `address`.
 fn listeners(address: SocketAddr) -> Vec<ListeningSocket> {
-    let mut found = Vec::new();
-    for table in ["/proc/net/tcp", "/proc/net/tcp6"]
+    let accepts = |socket: &TcpNetEntry| {
+        let local = socket.local_address;
+        let covers = local.ip().is_unspecified() && (local.is_ipv6() || address.is_ipv4());
+        let is_same = local.ip().to_canonical() == address.ip().to_canonical();
+        local.port() == address.port() && (covers || is_same)
+    };
+    ["/proc/net/tcp", "/proc/net/tcp6"]
         .into_iter()
-        .flat_map(File::open)
-    {
-        // The kernel lists listening sockets first.
-        let sockets = BufReader::new(table)
-            .lines()
-            .skip(1)
-            .map_while(|line| parse_listener(&line.ok()?));
-        for (local, socket) in sockets.filter(|(local, _)| local.port() == address.port()) {
-            let covers = local.ip().is_unspecified() && (local.is_ipv6() || address.is_ipv4());
-            if covers || local.ip().to_canonical() == address.ip().to_canonical() {
-                found.push(socket);
-            }
-        }
-    }
-    found
+        .filter_map(read_listeners)
+        .flatten()
+        .filter(accepts)
+        .map(|TcpNetEntry { uid, inode, .. }| ListeningSocket { uid, inode })
+        .collect()
 }
 
-/// Parses a line of `/proc/net/tcp` or `tcp6`, where an address is a sequence of 32-bit words in
-/// native byte order.
-fn parse_listener(line: &str) -> Option<(SocketAddr, ListeningSocket)> {
-    let fields: Vec<&str> = line.split_whitespace().collect();
-    let [_, local, _, LISTEN, _, _, _, uid, _, inode, ..] = fields[..] else {
-        return None;
-    };
-    let (words, port) = local.split_once(':')?;
-    let word = |at: usize| {
-        u32::from_str_radix(words.get(at..at + 8)?, 16)
-            .ok()
-            .map(u32::to_ne_bytes)
-    };
-    let bytes = (0..words.len())
-        .step_by(8)
-        .map(word)
-        .collect::<Option<Vec<_>>>()?
-        .concat();
-    let ip = <[u8; 4]>::try_from(&bytes[..])
-        .map(IpAddr::from)
-        .or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from))
-        .ok()?;
-    let socket = ListeningSocket {
-        uid: uid.parse().ok()?,
-        inode: inode.parse().ok()?,
-    };
-    Some((
-        SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?),
-        socket,
-    ))
+/// Reads a table up to its first connection. The kernel lists the listening sockets first, and the
+/// rest can be very long.
+fn read_listeners(table: &str) -> Option<Vec<TcpNetEntry>> {
+    let file = BufReader::new(File::open(table).ok()?);
+    let mut lines = file.lines().map_while(Result::ok);
+    let heading = lines.next()?;
+    let listening = lines.take_while(|line| line.split_whitespace().nth(3) == Some(LISTEN));
+    let text = listening.fold(heading, |text, line| text + "\n" + &line);
+    let entries = TcpNetEntries::from_buf_read(text.as_bytes(), current_system_info());
+    Some(entries.ok()?.0)
 }
 
 /// Returns true if the socket belongs to a process that does not have `lock` open, such as a
 /// tunnel. A process that is not visible, as from a sidecar container, is judged by its user alone.
 fn is_foreign(socket: &ListeningSocket, lock: &fs::Metadata) -> bool {
-    let name = PathBuf::from(format!("socket:[{}]", socket.inode));
-    let is_lock = |descriptor: &Path| {
-        fs::metadata(descriptor)
+    let descriptors = |process: &Process| process.fd().into_iter().flatten().flatten();
+    let is_socket = |descriptor: FDInfo| descriptor.target == FDTarget::Socket(socket.inode);
+    let mut processes = all_processes().into_iter().flatten().flatten();
+    let Some(holder) = processes.find(|process| descriptors(process).any(is_socket)) else {
+        return false;
+    };
+
+    let is_lock = |descriptor: FDInfo| {
+        fs::metadata(format!("/proc/{}/fd/{}", holder.pid, descriptor.fd))
             .is_ok_and(|file| (file.dev(), file.ino()) == (lock.dev(), lock.ino()))
     };
-    let entries = |dir: &Path| {
-        fs::read_dir(dir)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.path())
-            .collect::<Vec<_>>()
-    };
-    let mut processes = entries(Path::new("/proc"))
-        .into_iter()
-        .map(|process| entries(&process.join("fd")));
-    let holder = processes.find(|descriptors| {
-        descriptors
-            .iter()
-            .any(|descriptor| fs::read_link(descriptor).is_ok_and(|to| to == name))
-    });
-    holder.is_some_and(|descriptors| !descriptors.iter().any(|descriptor| is_lock(descriptor)))
+    !descriptors(&holder).any(is_lock)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use crate::error::CliError;
 use crate::path;
 use falconer_client::blocking::dial::{Dialer, RECONNECT_PAUSE, wait_until_ready};
 use falconer_client::{ClientReply, ClientStream, Incoming, SessionMachine};
-use falconer_host::duration::boot_time;
+use falconer_host::clock::boot_time;
 use falconer_wire::request::Request;
 use rustix::event::PollFlags;
 use std::io::ErrorKind;

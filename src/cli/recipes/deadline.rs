@@ -5,7 +5,7 @@
 //! suspended. The timer also runs while the machine sleeps, as the session's timeout does.
 
 use crate::connection::ClientConnection;
-use falconer_host::duration::boot_time;
+use falconer_host::clock::boot_time;
 use rustix::io::retry_on_intr;
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,

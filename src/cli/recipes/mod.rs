@@ -30,6 +30,7 @@ use crate::connection::{ClientConnection, ConnectOptions, SessionEvent};
 use crate::error::CliError;
 use crate::storage::private_files::is_ignored;
 use clap::Args;
+use falconer_host::names::host_name;
 use falconer_runtime::logging::stderr_line;
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
 use std::process::ExitCode;
@@ -87,8 +88,7 @@ pub(crate) struct ChildProgram<const REQUIRED: bool> {
 
 /// Returns `HOSTNAME:PID`, which identifies this process as a holder.
 pub(crate) fn own_name() -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    format!("{}:{}", host.trim(), std::process::id())
+    format!("{}:{}", host_name(), std::process::id())
 }
 
 /// Retries `attempt` after each reconnect until it gets a reply or the session expires. `attempt`

@@ -5,12 +5,13 @@
 //! another child meanwhile.
 
 use falconer_runtime::logging::stderr_line;
+use procfs::process::{Process, Stat, all_processes};
 use rustix::process::{
     Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, set_child_subreaper, wait,
 };
 use std::process::{ChildStdin, Command};
 use std::time::{Duration, Instant};
-use std::{fs, io, thread};
+use std::{io, thread};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -112,15 +113,16 @@ pub(super) fn was_killed(exit_code: u8) -> bool {
 /// `excluded`.
 fn descendants(excluded: &[Pid]) -> Vec<Pid> {
     // The numbers in a /proc of another PID namespace would name other processes.
-    if fs::read_link("/proc/self").ok() != Some(std::process::id().to_string().into()) {
+    if !Process::myself().is_ok_and(|own| own.pid == getpid().as_raw_pid()) {
         return Vec::new();
     }
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let ids = entries
-        .filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?))
-        .filter(|id| !excluded.contains(id));
-    let mut others: Vec<(Pid, Pid)> = ids
-        .filter_map(|id| Some((id, parent_of_running(id)?)))
+
+    let processes = all_processes().into_iter().flatten().flatten();
+    let mut others: Vec<(Pid, Pid)> = processes
+        .flat_map(|process| process.stat())
+        .filter(is_running)
+        .filter_map(|stat| Pid::from_raw(stat.pid).zip(Pid::from_raw(stat.ppid)))
+        .filter(|(id, _)| !excluded.contains(id))
         .collect();
     let mut tree = vec![getpid()];
     let mut next = 0;
@@ -135,15 +137,7 @@ fn descendants(excluded: &[Pid]) -> Vec<Pid> {
     tree.split_off(1)
 }
 
-/// Returns the parent of a process, or `None` if the process has exited.
-fn parent_of_running(process: Pid) -> Option<Pid> {
-    let stat = fs::read(format!("/proc/{}/stat", process.as_raw_pid())).ok()?;
-    let stat = String::from_utf8_lossy(&stat);
-    // The fields follow the program's name, which may contain any character.
-    let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
-    let state = *fields.first()?;
-    let parent = fields.get(1)?;
-    let threads = *fields.get(17)?;
+fn is_running(process: &Stat) -> bool {
     // A process whose main thread has exited appears as a zombie while its other threads run.
-    Pid::from_raw(parent.parse().ok()?).filter(|_| state != "Z" || threads != "1")
+    process.state != 'Z' || process.num_threads != 1
 }

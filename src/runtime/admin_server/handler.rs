@@ -4,6 +4,7 @@
 //! directory scans and long connection lists therefore do not delay clients.
 
 use falconer_admin::api::{NodeWatchers, WATCHERS_MAX, Watcher};
+use falconer_host::names::{host_name, kernel_release};
 
 use super::health::HealthMonitor;
 use super::open_files::OpenFileCounter;
@@ -828,16 +829,10 @@ fn last_snapshot(dir: &Directory) -> Option<LastSnapshot> {
 }
 
 fn host() -> HostInfo {
-    let kernel = |name: &str| {
-        std::fs::read_to_string(format!("/proc/sys/kernel/{name}"))
-            .unwrap_or_default()
-            .trim()
-            .to_string()
-    };
     let variable = |name: &str| std::env::var(name).unwrap_or_default();
     HostInfo {
-        name: kernel("hostname"),
-        os_version: kernel("osrelease"),
+        name: host_name(),
+        os_version: kernel_release(),
         user: variable("USER"),
         home: variable("HOME"),
         working_dir: std::env::current_dir()

@@ -5,11 +5,13 @@ use super::{cgroup, sys};
 use falconer_core::shard::MemoryMeter;
 use falconer_host::memory::AvailableMemory;
 use falconer_tree::{self as tree, PrefaultTask};
+use procfs::FromRead;
+use procfs::process::StatM;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{LazyLock, mpsc};
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{io, thread};
 
 /// Shorter than the one second after which mimalloc purges on whichever thread next calls it.
 const RELEASE_EVERY: Duration = Duration::from_millis(750);
@@ -97,34 +99,30 @@ pub(crate) fn total_bytes() -> u64 {
 }
 
 fn machine_bytes() -> u64 {
-    field("/proc/meminfo", "MemTotal:")
+    falconer_host::memory::machine_bytes().unwrap_or(0)
 }
 
 /// Returns how much more this process may map, if `ulimit -v` or `ulimit -d` limits that.
 pub(crate) fn mappable_bytes() -> Option<u64> {
     let limits = [
-        (sys::address_space(), "VmSize:"),
-        (sys::data_size(), "VmData:"),
-    ]
-    .into_iter()
-    .filter(|(limit, _)| limit.soft != u64::MAX);
+        (sys::address_space(), statm_bytes(|pages| pages.size)),
+        (sys::data_size(), statm_bytes(|pages| pages.data)),
+    ];
     limits
-        .map(|(limit, mapped)| {
-            limit
-                .soft
-                .saturating_sub(field("/proc/self/status", mapped))
-        })
+        .into_iter()
+        .filter(|(limit, _)| limit.soft != u64::MAX)
+        .map(|(limit, mapped_bytes)| limit.soft.saturating_sub(mapped_bytes))
         .min()
 }
 
 /// Returns the resident set size of this process.
 pub(crate) fn used_bytes() -> u64 {
-    field("/proc/self/status", "VmRSS:")
+    statm_bytes(|pages| pages.resident)
 }
 
 /// Returns the part of the resident set that the kernel cannot drop.
 pub(crate) fn anonymous_bytes() -> u64 {
-    field("/proc/self/status", "RssAnon:")
+    statm_bytes(|pages| pages.resident.saturating_sub(pages.shared))
 }
 
 /// Returns the memory thread's last measurement of [`anonymous_bytes`]. Does not block.
@@ -189,12 +187,7 @@ fn measure_socket_buffers() -> u64 {
     bytes
 }
 
-/// Reads a field given in kB from a procfs file, and returns it in bytes.
-fn field(file: &str, name: &str) -> u64 {
-    let text = fs::read_to_string(file).unwrap_or_default();
-    let value = text
-        .lines()
-        .find_map(|line| line.strip_prefix(name))
-        .and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
-    value.unwrap_or(0) << 10
+/// Returns a figure of `statm` in bytes. The shards call this, and `status` is slower to read.
+fn statm_bytes(pages: fn(StatM) -> u64) -> u64 {
+    StatM::from_file("/proc/self/statm").map_or(0, pages) * procfs::page_size()
 }

@@ -8,5 +8,5 @@ pub(crate) mod memory;
 pub(crate) mod readiness;
 pub(crate) mod sys;
 
-pub(crate) use falconer_host::{cgroup, machine, topology};
+pub(crate) use falconer_host::{cgroup, machine};
 pub use listener::{ReservedPort, bind_tcp};

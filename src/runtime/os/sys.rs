@@ -6,6 +6,7 @@ pub(crate) use falconer_host::process::{
 };
 pub use falconer_host::process::{die_with_parent, raise_open_files};
 
+use procfs::process::Process;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use std::io;
@@ -59,19 +60,6 @@ impl Waker {
     pub(crate) fn fd(&self) -> RawFd {
         self.0.as_raw_fd()
     }
-}
-
-/// Returns the time since boot. Unlike `Instant`, it goes on while the machine is suspended.
-#[inline]
-pub(crate) fn time_since_boot() -> Duration {
-    let mut time = libc::timespec {
-        tv_sec: 0,
-        tv_nsec: 0,
-    };
-    // SAFETY: the kernel writes one timespec.
-    let result = unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) };
-    assert_eq!(result, 0, "Linux has had CLOCK_BOOTTIME since 2.6.39");
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 /// Runs `handler` when the process exits, unless it aborts or is killed.
@@ -344,14 +332,8 @@ pub(crate) fn may_lock_memory() -> bool {
         return false;
     }
 
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let effective = status
-        .lines()
-        .find_map(|line| line.strip_prefix("CapEff:"))
-        .map(str::trim);
-    effective
-        .and_then(|bits| u64::from_str_radix(bits, 16).ok())
-        .is_some_and(|bits| bits & CAP_IPC_LOCK != 0)
+    let status = Process::myself().and_then(|process| process.status());
+    status.is_ok_and(|status| status.capeff & CAP_IPC_LOCK != 0)
 }
 
 /// Starts writing the file's dirty pages, without waiting for them. It does not consume write
