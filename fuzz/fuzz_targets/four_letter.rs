@@ -2,7 +2,8 @@
 //! and allow only known commands.
 #![no_main]
 
-use falconer_admin::fourletter::{Whitelist, argument_bytes};
+use falconer_admin::fourletter::argument_bytes;
+use falconer_config::fourletter::Whitelist;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

@@ -3,8 +3,8 @@
 #![no_main]
 
 use falconer_auth::sasl::SaslUsers;
-use falconer_config::SaslLogin;
-use falconer_config::jaas::{BadJaas, client_login, logins};
+use falconer_client::SaslLogin;
+use falconer_client::config::jaas::{BadJaas, client_login, logins};
 use libfuzzer_sys::fuzz_target;
 
 fn quoted(text: &str) -> String {

@@ -8,6 +8,7 @@ use crate::error::CliError;
 use crate::output::print;
 use clap::Args;
 use falconer_auth::digest::{self, DigestAlgorithm};
+use falconer_client::config::text_file;
 use falconer_config::{ConfigError, ConfigSources};
 use falconer_core::acl::digest_id;
 use falconer_runtime::logging::stderr_line;
@@ -95,7 +96,7 @@ impl Digest {
         })?;
         Ok((
             loaded.config.digest_auth.algorithm,
-            falconer_config::is_toml(file, &falconer_config::read(file)?),
+            text_file::is_toml(file, &text_file::read(file)?),
         ))
     }
 }

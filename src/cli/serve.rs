@@ -5,13 +5,15 @@ use crate::output::print;
 use crate::terminal::table::aligned;
 use crate::terminal::welcome;
 use clap::Args;
+use falconer_client::Password;
+use falconer_config::placement::ThreadPlacement;
 use falconer_config::{
-    ConfigError, ConfigSources, LoadOptions, LoadedSettings, Password, SettingFlag, Settings,
+    ConfigError, ConfigSources, LoadOptions, LoadedSettings, SettingFlag, Settings,
 };
 use falconer_log::superblock::{self, Superblock};
 use falconer_runtime::logging::{self, stderr_line};
 use falconer_runtime::os::files::ReadOnlyDisk;
-use falconer_runtime::{Endpoints, ServeOptions, StartError, ThreadPlacement};
+use falconer_runtime::{Endpoints, ServeOptions, StartError};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 

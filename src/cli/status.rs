@@ -14,7 +14,8 @@ use falconer_admin::findings::{
 use falconer_admin::report::EnsembleReport;
 use falconer_admin::status::{DiskUsage, LearnerStatus, ServerStatus};
 use falconer_admin::stop_check::{SURVEY_PAUSE, StopCheck};
-use falconer_runtime::logging::{Escaped, stderr_line};
+use falconer_host::escape::Escaped;
+use falconer_runtime::logging::stderr_line;
 use falconer_runtime::survey::{self, BUSY_TIMEOUT, SurveyOptions};
 use falconer_wire::members::decode_optional_id;
 use serde_json::json;

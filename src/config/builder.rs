@@ -2,11 +2,11 @@
 
 use crate::Settings;
 use crate::ensemble::{ListedMember, MembershipPath};
-use crate::error::{ConfigError, ConfigLocation};
 use crate::setting::Setting;
 use crate::settings::SETTINGS;
 use crate::syntax::RawSettingValue;
-use crate::text_file::{NOT_UTF8, is_garbled};
+use falconer_client::config::error::{ConfigError, ConfigLocation};
+use falconer_client::config::text_file::{NOT_UTF8, is_garbled};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A protection that a configuration can request.

@@ -1,10 +1,9 @@
 //! The configured membership of an ensemble, and its validation. Host names are not resolved here,
 //! but on each connection attempt.
 
-use crate::error::{ConfigError, ConfigLocation};
 use crate::secret::PeerSecretConfig;
-pub(crate) use falconer_wire::members::Member as ServerConfig;
-use falconer_wire::members::Members;
+use falconer_client::config::error::{ConfigError, ConfigLocation};
+use falconer_wire::members::{Member, Members};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -17,7 +16,7 @@ const VOTERS_RECOMMENDED_MAX: usize = 7;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EnsembleConfig {
     /// Sorted by ID. IDs and addresses are unique, and at least one voter has a nonzero weight.
-    pub servers: Vec<ServerConfig>,
+    pub servers: Vec<Member>,
     /// Shared secret that authenticates peers. Present unless peers use certificates or are all on
     /// loopback.
     pub secret: Option<PeerSecretConfig>,
@@ -42,12 +41,12 @@ pub enum MembershipPath {
 
 impl EnsembleConfig {
     /// Returns this server's entry.
-    pub fn own(&self) -> &ServerConfig {
+    pub fn own(&self) -> &Member {
         &self.servers[self.own]
     }
 
     /// Returns all servers except this one.
-    pub fn peers(&self) -> impl Iterator<Item = &ServerConfig> {
+    pub fn peers(&self) -> impl Iterator<Item = &Member> {
         let own = self.own().id;
         self.servers.iter().filter(move |server| server.id != own)
     }
@@ -80,7 +79,7 @@ impl EnsembleConfig {
             .filter(|server| server.id != id)
             .cloned();
         let servers = peers
-            .chain([ServerConfig {
+            .chain([Member {
                 observer,
                 weight,
                 group,
@@ -120,7 +119,7 @@ impl EnsembleConfig {
     /// Returns where this server also listens if its list omits it: at its `line` in the
     /// membership. Other omitted members have no other way to reach it, and an election may need
     /// all voters.
-    pub fn former_places<'a>(&self, line: &'a ServerConfig) -> Vec<(&'a str, u16)> {
+    pub fn former_places<'a>(&self, line: &'a Member) -> Vec<(&'a str, u16)> {
         if self.is_unlisted && (self.authenticates || is_on_loopback(line)) {
             self.places_of(line)
         } else {
@@ -128,7 +127,7 @@ impl EnsembleConfig {
         }
     }
 
-    fn places_of<'a>(&self, server: &'a ServerConfig) -> Vec<(&'a str, u16)> {
+    fn places_of<'a>(&self, server: &'a Member) -> Vec<(&'a str, u16)> {
         let mut places = Vec::new();
         for (host, port) in server.places() {
             let place = (
@@ -149,7 +148,7 @@ impl EnsembleConfig {
 
 /// Whether all addresses of `server` are loopback. Host names other than `localhost` are assumed
 /// not to be.
-pub(crate) fn is_on_loopback(server: &ServerConfig) -> bool {
+pub(crate) fn is_on_loopback(server: &Member) -> bool {
     let is_local = |host: &str| {
         host.eq_ignore_ascii_case("localhost")
             || host
@@ -163,7 +162,7 @@ pub(crate) fn is_on_loopback(server: &ServerConfig) -> bool {
 #[derive(Debug)]
 pub(crate) struct ListedMember {
     pub place: ConfigLocation,
-    pub server: ServerConfig,
+    pub server: Member,
     /// Its group in a hierarchical quorum, if any.
     pub group: Option<u64>,
     /// `[ADDRESS:]PORT` for TLS clients, which ZooKeeper 3.10 allows at the end of a `server.N` line.
@@ -202,9 +201,9 @@ pub(crate) fn unlisted_entry(listed: &[ListedMember], own_id: u16) -> ListedMemb
     } else {
         "0.0.0.0"
     };
-    let server = ServerConfig {
+    let server = Member {
         observer: true,
-        ..ServerConfig::new(own_id, host.into(), 0)
+        ..Member::new(own_id, host.into(), 0)
     };
     ListedMember {
         place: listed[0].place.clone(),
@@ -229,9 +228,9 @@ pub(crate) fn validate(
         check_loopback(&listed, listen_everywhere)?;
     }
     listed.sort_by_key(|l| l.server.id);
-    let servers: Vec<ServerConfig> = listed
+    let servers: Vec<Member> = listed
         .into_iter()
-        .map(|l| ServerConfig {
+        .map(|l| Member {
             group: l.group.unwrap_or(0),
             ..l.server
         })
@@ -259,7 +258,7 @@ fn check_unique(listed: &[ListedMember]) -> Result<(), ConfigError> {
         })
     };
     for (index, l) in listed.iter().enumerate() {
-        let ServerConfig {
+        let Member {
             id,
             host,
             peer_port,
@@ -349,7 +348,7 @@ fn check_loopback(listed: &[ListedMember], listen_everywhere: bool) -> Result<()
 
 /// Returns warnings about memberships that are valid but probably unintended.
 pub(crate) fn warnings(ensemble: &EnsembleConfig) -> Vec<String> {
-    let voters: Vec<&ServerConfig> = ensemble
+    let voters: Vec<&Member> = ensemble
         .servers
         .iter()
         .filter(|server| !server.observer)

@@ -1,9 +1,10 @@
 //! Settings and files that authenticate peer links: the peer secret, certificates, or both.
 
+use crate::Settings;
 use crate::secret::PeerSecretConfig;
-use crate::tls::TlsFiles;
-use crate::{ConfigError, ConfigLocation, Settings};
 use falconer_auth::tls::{BadCertificate, KeyStore, PeerTlsConfig};
+use falconer_client::config::error::{ConfigError, ConfigLocation};
+use falconer_client::config::tls::TlsFiles;
 use falconer_wire::members::is_wildcard;
 use std::time::SystemTime;
 

@@ -3,12 +3,12 @@
 
 use crate::builder::ConfigBuilder;
 use crate::ensemble::MembershipPath;
-use crate::error::{ConfigError, ConfigLocation};
 use crate::keeper::{self, KeeperFiles};
-use crate::secret::Password;
-use crate::text_file::{is_toml, read};
 use crate::zoo_property::Property;
 use crate::{Settings, system_properties, toml_file, zoo};
+use falconer_client::Password;
+use falconer_client::config::error::{ConfigError, ConfigLocation};
+use falconer_client::config::text_file::{is_toml, read};
 use std::path::{Path, PathBuf};
 
 /// Built-in profiles.

@@ -1,9 +1,10 @@
 //! Parses the membership lines of a zoo.cfg or its dynamic configuration file: `server.N`,
 //! `group.N` and `weight.N`.
 
-use crate::ensemble::{ListedMember, ServerConfig};
-use crate::error::{ConfigError, ConfigLocation};
+use crate::ensemble::ListedMember;
 use crate::zoo_property::Property;
+use falconer_client::config::error::{ConfigError, ConfigLocation};
+use falconer_wire::members::Member;
 use std::collections::BTreeMap;
 
 /// The membership lines read so far.
@@ -36,7 +37,7 @@ impl MembershipLines {
                     Some((at, _)) => (&value[..at], value[at + 1..].trim()),
                     None => (value, ""),
                 };
-                let parsed = ServerConfig::parse(name, plain);
+                let parsed = Member::parse(name, plain);
                 let server = parsed.ok_or_else(|| {
                     bad("server.ID = \
                          HOST:PORT:PORT[:participant|observer][;[ADDRESS:]CLIENTPORT], ID 0 to \

@@ -4,8 +4,8 @@
 
 use crate::Settings;
 use crate::builder::{ConfigBuilder, Protection};
-use crate::error::ConfigError;
 use falconer_auth::tls::ClientAuth;
+use falconer_client::config::error::ConfigError;
 
 #[derive(Clone, Copy)]
 enum Listener {

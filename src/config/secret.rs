@@ -1,12 +1,10 @@
-//! Secrets that do not print: [`Password`], and the shared secret that authenticates the servers of
-//! an ensemble. A short or world-readable peer secret is rejected.
+//! The shared secret that authenticates the servers of an ensemble. It does not print, and a short
+//! or world-readable one is rejected.
 //!
 //! While a file with the same name plus `.old` exists, its secret is accepted from peers too. This
 //! allows a rolling rotation.
 
-pub use falconer_client::Password;
-
-use crate::error::{ConfigError, ConfigLocation};
+use falconer_client::config::error::{ConfigError, ConfigLocation};
 use falconer_wire::shell;
 use std::fmt;
 use std::os::unix::fs::PermissionsExt;

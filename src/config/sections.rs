@@ -1,8 +1,9 @@
 //! Values that follow from the settings.
 
+use crate::PipelinePlacement;
 use crate::settings::*;
-use crate::{PipelinePlacement, TlsSettings};
 use falconer_auth::tls::{ClientAuth, TlsPolicy};
+use falconer_client::TlsSettings;
 use falconer_core::keeper::{KeeperProfile, WriteRules};
 use falconer_host::machine::Machine;
 use std::net::SocketAddr;

@@ -4,15 +4,14 @@
 //! settings.
 
 use crate::fourletter::Whitelist;
-use crate::jaas::KerberosService;
 use crate::setting::{Field, Setting, declare_settings};
 use crate::syntax::*;
-use crate::{
-    EnsembleConfig, IoRuntime, KeeperFiles, LogFormat, Password, Pinning, PipelinePlacement,
-};
+use crate::{EnsembleConfig, IoRuntime, KeeperFiles, LogFormat, Pinning, PipelinePlacement};
 use falconer_auth::digest::{self, DigestAlgorithm};
 use falconer_auth::sasl::SaslUsers;
 use falconer_auth::tls::ClientAuth;
+use falconer_client::Password;
+use falconer_client::config::jaas::KerberosService;
 use falconer_core::shard::rates::RateLimit;
 use falconer_wire::limits::{
     self, ACL_BYTES_MAX, FRAME_BYTES_CEILING, IDENTITIES_BYTES_MAX, SET_WATCHES_BYTES_MAX,

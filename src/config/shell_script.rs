@@ -4,9 +4,9 @@
 //! A value that depends on anything else, such as a command's output or exit status, contains
 //! [`UNKNOWN`] in each affected word.
 
-use crate::error::{ConfigError, ConfigLocation};
 use crate::shell_flow::{ControlFlow, Separator, Truth, UNKNOWN};
-use crate::text_file::read;
+use falconer_client::config::error::{ConfigError, ConfigLocation};
+use falconer_client::config::text_file::read;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;

@@ -1,9 +1,9 @@
 //! Recognizes misspelt keys. An unknown ZooKeeper key is only a warning, unless ignoring it would
 //! leave a protection off.
 
-use crate::error::{ConfigError, ConfigLocation};
 use crate::known;
 use crate::settings::SETTINGS;
+use falconer_client::config::error::{ConfigError, ConfigLocation};
 
 /// Keys of a zoo.cfg without which the server is more exposed. Keys such as `skipACL` and
 /// `ssl.keyStore.location` are not listed, because the server stays closed or does not start

@@ -3,12 +3,13 @@
 use crate::fourletter::Whitelist;
 use crate::values::{
     parse_list, parse_number, parse_path, parse_pinning, parse_switch, resolve, show_pinning,
-    strip_file_scheme,
 };
-use crate::{IoRuntime, LogFormat, Password, Pinning, PipelinePlacement};
+use crate::{IoRuntime, LogFormat, Pinning, PipelinePlacement};
 use falconer_auth::digest::DigestAlgorithm;
 use falconer_auth::tls::ClientAuth;
 use falconer_auth::tls::name::is_name;
+use falconer_client::Password;
+use falconer_client::config::jaas::strip_file_scheme;
 use std::net::IpAddr;
 use std::path::PathBuf;
 

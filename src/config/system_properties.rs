@@ -2,12 +2,12 @@
 //! start scripts find them, and from the command line.
 
 use crate::builder::ConfigBuilder;
-use crate::error::{ConfigError, ConfigLocation};
-use crate::secret::Password;
 use crate::shell_flow::UNKNOWN;
 use crate::shell_script::ShellVariables;
-use crate::text_file::read;
 use crate::zoo_property::{Property, PropertySource};
+use falconer_client::Password;
+use falconer_client::config::error::{ConfigError, ConfigLocation};
+use falconer_client::config::text_file::read;
 use std::collections::BTreeMap;
 use std::path::Path;
 

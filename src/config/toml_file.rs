@@ -2,12 +2,12 @@
 //! its setting's type.
 
 use crate::builder::ConfigBuilder;
-use crate::error::{ConfigError, ConfigLocation};
 use crate::settings::SETTINGS;
 use crate::spelling::nearest;
 use crate::syntax::RawSettingValue;
-use crate::text_file::{line_of, mistake};
 use crate::{toml_rates, toml_servers};
+use falconer_client::config::error::{ConfigError, ConfigLocation};
+use falconer_client::config::text_file::{line_of, mistake};
 use std::path::Path;
 use toml::de::{DeTable, DeValue};
 

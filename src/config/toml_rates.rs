@@ -1,9 +1,9 @@
 //! Reads and prints `[[limits.rates]]` tables. Each table selects clients or a path in exactly one
 //! way and sets at least one rate.
 
-use crate::error::{ConfigError, ConfigLocation};
 use crate::spelling::nearest;
 use crate::toml_servers::{display_value, integer_in, missing, quoting_hint};
+use falconer_client::config::error::{ConfigError, ConfigLocation};
 use falconer_core::shard::rates::{RateLimit, RateScope};
 use std::net::IpAddr;
 use toml::de::{DeTable, DeValue};

@@ -1,11 +1,12 @@
 //! Reads and prints `[[ensemble.servers]]` tables, one per server. The `ensemble` section has no
 //! other keys.
 
-use crate::ensemble::{ListedMember, ServerConfig};
-use crate::error::{ConfigError, ConfigLocation};
+use crate::ensemble::ListedMember;
 use crate::spelling::nearest;
 use crate::syntax::REMOVE_QUOTES;
+use falconer_client::config::error::{ConfigError, ConfigLocation};
 use falconer_wire::members;
+use falconer_wire::members::Member;
 use std::ops::Range;
 use toml::de::{DeTable, DeValue};
 
@@ -66,7 +67,7 @@ fn read_server(
     at: &dyn Fn(usize) -> ConfigLocation,
     place: ConfigLocation,
 ) -> Result<ListedMember, ConfigError> {
-    let mut server = ServerConfig::new(0, String::new(), PEER_PORT);
+    let mut server = Member::new(0, String::new(), PEER_PORT);
     let mut id = None;
     let mut group = None;
     let mut election_port = None;
@@ -98,9 +99,9 @@ fn read_server(
             }
             "peer_port" => {
                 let peer_port = number(1..65_536)? as u16;
-                server = ServerConfig {
+                server = Member {
                     peer_port,
-                    election_port: ServerConfig::new(0, String::new(), peer_port).election_port,
+                    election_port: Member::new(0, String::new(), peer_port).election_port,
                     ..server
                 };
             }
@@ -210,8 +211,8 @@ pub(crate) fn display_value(value: &DeValue<'_>) -> String {
 }
 
 /// Formats a server as TOML that [`read`] accepts.
-pub(crate) fn show(server: &ServerConfig) -> String {
-    let ServerConfig {
+pub(crate) fn show(server: &Member) -> String {
+    let Member {
         id,
         host,
         peer_port,

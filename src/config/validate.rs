@@ -3,12 +3,13 @@
 
 use crate::builder::ConfigBuilder;
 use crate::ensemble::{self, ListedMember};
-use crate::error::{ConfigError, ConfigLocation};
-use crate::jaas::ServerLogins;
 use crate::secret::PeerSecretConfig;
-use crate::text_file::read;
-use crate::{ClientSection, LoadedSettings, Pinning, Settings, protections};
+use crate::settings::ClientSection;
+use crate::{LoadedSettings, Pinning, Settings, protections};
 use falconer_auth::tls::ClientAuth;
+use falconer_client::config::error::{ConfigError, ConfigLocation};
+use falconer_client::config::jaas::ServerLogins;
+use falconer_client::config::text_file::read;
 use falconer_wire::members::IDS;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

@@ -1,8 +1,6 @@
 //! Parsers for numbers, paths, lists, addresses and CPU sets. They return `None` for invalid input;
 //! `syntax` describes what is valid.
 
-pub(crate) use super::jaas::strip_file_scheme;
-
 use crate::Pinning;
 use falconer_host::cpu_list::parse_cpu_list;
 use std::net::{IpAddr, ToSocketAddrs};

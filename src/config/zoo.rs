@@ -3,14 +3,15 @@
 
 use crate::accounts::ZooAuthKeys;
 use crate::builder::{ConfigBuilder, Protection};
-use crate::error::{ConfigError, ConfigLocation};
 use crate::known::NoEffect;
 use crate::membership::MembershipLines;
 use crate::settings::SETTINGS;
-use crate::text_file::read;
-use crate::tls::TlsSettings;
 use crate::zoo_property::{Precedence, Property, PropertySource};
-use crate::{MembershipPath, known, properties, spelling, zoo_values};
+use crate::{MembershipPath, known, spelling, zoo_values};
+use falconer_client::TlsSettings;
+use falconer_client::config::error::{ConfigError, ConfigLocation};
+use falconer_client::config::properties;
+use falconer_client::config::text_file::read;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! One of ZooKeeper's configuration keys, with its value and its source.
 
-use crate::error::ConfigLocation;
 use crate::known;
+use falconer_client::config::error::ConfigLocation;
 
 const PREFIX: &str = "zookeeper.";
 

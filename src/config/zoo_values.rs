@@ -6,12 +6,12 @@
 //! [`BooleanSyntax::UnlessFalse`].
 
 use crate::builder::ConfigBuilder;
-use crate::error::{ConfigError, ConfigLocation};
 use crate::fourletter::Whitelist;
 use crate::known;
 use crate::setting::Setting;
 use crate::syntax::{RawSettingValue, SettingKind};
 use crate::values::parse_number;
+use falconer_client::config::error::{ConfigError, ConfigLocation};
 
 /// How a boolean key is parsed.
 #[derive(Clone, Copy)]

@@ -8,7 +8,8 @@
 use crate::control::{CertificateUse, CoreMessage, ServerShared};
 use crate::peer::links::{PeerCredentials, SharedPeerCredentials};
 use falconer_auth::tls::TlsAcceptor;
-use falconer_config::{Settings, TlsSettings};
+use falconer_client::TlsSettings;
+use falconer_config::Settings;
 use rustls::ClientConfig;
 use std::io;
 use std::sync::atomic::Ordering;

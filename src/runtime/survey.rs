@@ -4,12 +4,12 @@
 
 use crate::peer::queries::{PEER_STATUS_WAIT, PeerResponse};
 use falconer_admin::findings::{SurveyError, SurveyedServer};
-use falconer_admin::fourletter::PEER_STATUS;
 use falconer_admin::membership::{self, ListedServer};
 use falconer_admin::report::EnsembleReport;
 use falconer_admin::status::ServerStatus;
 use falconer_auth::tls::meaning;
 use falconer_client::blocking::four_letters::query;
+use falconer_config::fourletter::PEER_STATUS;
 use rustls::ClientConfig;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};

@@ -20,7 +20,7 @@ macro_rules! mutant {
     };
 }
 
-pub use switches::*;
+pub use switches::{PRESENT, activate, hit, is_active, take_hits};
 
 #[cfg(debug_assertions)]
 mod switches {

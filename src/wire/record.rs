@@ -39,6 +39,21 @@ pub struct Stat {
 }
 
 impl Stat {
+    /// As the Stat that a check expects, matches every node: -1 stands for any value.
+    pub const ANY: Stat = Stat {
+        czxid: -1,
+        mzxid: -1,
+        ctime: -1,
+        mtime: -1,
+        version: -1,
+        cversion: -1,
+        aversion: -1,
+        ephemeral_owner: -1,
+        data_length: -1,
+        num_children: -1,
+        pzxid: -1,
+    };
+
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mut bytes = [0u8; 68];
         bytes[0..8].copy_from_slice(&self.czxid.to_be_bytes());

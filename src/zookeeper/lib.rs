@@ -42,7 +42,6 @@ pub use compressed::Compression;
 pub use cutover::{CutoverState, ServingEnsemble};
 pub use entry::{answer, entry, refusal};
 pub use export::{ZkRequirements, snapshot_name, write_snapshot, write_streamed};
-pub use falconer_core::zk_password::password;
 pub use files::{VERSION_DIR, ZkDataFiles};
 pub use follower::ZkTreeLease;
 pub use follower::{TakeoverMarker, ZkFollower, ZkLinkError, ZkLinkPhase};

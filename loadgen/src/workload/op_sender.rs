@@ -91,21 +91,6 @@ impl OpSender {
     }
 }
 
-/// A Stat that every node matches.
-const ANY_STAT: Stat = Stat {
-    czxid: -1,
-    mzxid: -1,
-    ctime: -1,
-    mtime: -1,
-    version: -1,
-    cversion: -1,
-    aversion: -1,
-    ephemeral_owner: -1,
-    data_length: -1,
-    num_children: -1,
-    pzxid: -1,
-};
-
 fn request<'a>(op: &TraceOp, path: &'a str, filler: &'a Filler) -> Request<'a> {
     match op.sent_as {
         Some(extension) => extension_request(extension, op, path, filler),
@@ -171,7 +156,7 @@ fn extension_request<'a>(
         Extension::CheckStat => ExtensionRequest::CheckStat {
             path,
             version,
-            stat: ANY_STAT,
+            stat: Stat::ANY,
         },
         Extension::TryRemove => ExtensionRequest::TryRemove { path, version },
         // In a trace, the node of a removal that failed has a child.

@@ -8,20 +8,6 @@ use falconer_wire::request::Request;
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// As a field of an expected Stat, -1 matches any value.
-const ANY_STAT: Stat = Stat {
-    czxid: -1,
-    mzxid: -1,
-    ctime: -1,
-    mtime: -1,
-    version: -1,
-    cversion: -1,
-    aversion: -1,
-    ephemeral_owner: -1,
-    data_length: -1,
-    num_children: -1,
-    pzxid: -1,
-};
 /// The size of a check in a multi, without its path: header, path length, version and Stat.
 const CHECK_BYTES: usize = 9 + 4 + 4 + 68;
 
@@ -50,7 +36,7 @@ impl ExpectedStat {
                 mzxid: self.mzxid.unwrap_or(-1),
                 pzxid: self.pzxid.unwrap_or(-1),
                 aversion: self.aversion.unwrap_or(-1),
-                ..ANY_STAT
+                ..Stat::ANY
             },
         })
     }

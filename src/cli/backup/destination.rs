@@ -2,10 +2,11 @@
 //! settings must fit the tree.
 
 use crate::error::CliError;
+use falconer_config::placement::ThreadPlacement;
 use falconer_config::{LoadedSettings, Settings, find_keeper_data};
+use falconer_runtime::is_open_elsewhere;
 use falconer_runtime::logging::stderr_line;
 use falconer_runtime::resources::{ResourcePlan, SystemLimits};
-use falconer_runtime::{ThreadPlacement, is_open_elsewhere};
 use falconer_tree::{TreeState, path};
 use falconer_zookeeper::VERSION_DIR;
 use std::io::ErrorKind;

@@ -3,7 +3,7 @@
 use super::moment::utc;
 use crate::error::CliError;
 use crate::output::{CommandOutput, NodeDataJson, hex_lines};
-use falconer_runtime::logging::Escaped;
+use falconer_host::escape::Escaped;
 use falconer_wire::acl_text::entry_text;
 use falconer_wire::zxid::Zxid;
 use serde::Serialize;

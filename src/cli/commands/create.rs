@@ -8,7 +8,7 @@ use crate::subtree::default_acl::DefaultAcl;
 use crate::subtree::parents::{AnonymousWriter, NewParents, create_parents_with};
 use crate::terminal::input::DataInput;
 use clap::Args;
-use falconer_runtime::logging::Escaped;
+use falconer_host::escape::Escaped;
 use falconer_wire::acl_text as acl;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;

@@ -4,7 +4,8 @@ use super::members::{change, clients, read, show};
 use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
 use clap::Args;
-use falconer_config::java_properties;
+use falconer_client::config::properties::java_properties;
+use falconer_client::config::text_file;
 use falconer_wire::members::Members as List;
 use std::ffi::OsString;
 use std::io::Write;
@@ -91,8 +92,8 @@ impl ReconfigArgs {
         let next = match (&self.members, &self.file) {
             (Some(members), _) => List::parse(members),
             (_, Some(file)) => {
-                let text = falconer_config::read(file)
-                    .map_err(|error| CliError::Usage(error.to_string()))?;
+                let text =
+                    text_file::read(file).map_err(|error| CliError::Usage(error.to_string()))?;
                 let lines: Vec<String> = java_properties(&text)
                     .iter()
                     .map(|(key, value)| format!("{key}={value}"))

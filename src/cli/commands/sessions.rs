@@ -6,7 +6,8 @@ use crate::backup::{AdminPort, HttpClient};
 use crate::error::CliError;
 use crate::terminal::LineWidth;
 use clap::{Args, ValueEnum};
-use falconer_runtime::logging::{Escaped, stderr_line};
+use falconer_host::escape::Escaped;
+use falconer_runtime::logging::stderr_line;
 use serde::{Deserialize, Serialize};
 use std::io::Write;
 

@@ -7,7 +7,6 @@
 mod driver;
 mod options;
 
-pub(crate) use falconer_client::{ConsumerError, FeedConsumer, FeedOptions};
 pub(crate) use options::ConnectOptions;
 
 use crate::access::ClientSettings;

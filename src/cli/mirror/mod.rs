@@ -25,7 +25,7 @@ use crate::subtree::parents::ParentAcl;
 use crate::subtree::transfer::sequence::CounterOptions;
 use crate::terminal::typed_flags::TypedFlags;
 use clap::Args;
-use falconer_config::{Password, SaslLogin};
+use falconer_client::{Password, SaslLogin};
 use falconer_runtime::logging::stderr_line;
 use std::path::PathBuf;
 use task::MirrorTask;

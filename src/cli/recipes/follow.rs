@@ -6,10 +6,9 @@
 use super::checkpoint::{Checkpoint, Unfinished};
 use super::process_tree::{ProcessTree, was_killed};
 use super::{handled_signals, reader, supervisor};
-use crate::connection::{ConsumerError, FeedConsumer};
 use crate::error::CliError;
 use crate::output::{CommandOutput, NodeDataJson, NodeJson};
-use falconer_client::{FeedEvent, NodeUpdate};
+use falconer_client::{ConsumerError, FeedConsumer, FeedEvent, NodeUpdate};
 use falconer_runtime::logging::stderr_line;
 use falconer_wire::feed::{FeedChangeKind, FeedPosition, FeedStart};
 use serde::Serialize;

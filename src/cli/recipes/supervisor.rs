@@ -9,7 +9,7 @@ use super::deadline::{DeadlineWatch, Due};
 use super::process_tree::{ProcessTree, was_killed};
 use super::{handled_signals, sys};
 use crate::Exit;
-use falconer_runtime::die_with_parent;
+use falconer_host::process::die_with_parent;
 use falconer_runtime::logging::stderr_line;
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::{Signal, set_parent_process_death_signal, setpgid, setsid};

@@ -5,7 +5,7 @@ use super::{ShellConnection, ShellLine};
 use crate::commands::names_with;
 use crate::path;
 use clap::CommandFactory;
-use falconer_runtime::logging::needs_escape;
+use falconer_host::escape::needs_escape;
 use rustyline::completion::Completer;
 use rustyline::highlight::Highlighter;
 use rustyline::hint::Hinter;

@@ -3,7 +3,8 @@
 
 use crate::access::ClientSettings;
 use crate::connection::ClientConnection;
-use falconer_config::java_properties;
+use falconer_client::config::properties::java_properties;
+use falconer_client::config::text_file;
 use falconer_tree::path::CONFIG;
 use falconer_wire::members::{Member, Members, bracketed, is_wildcard};
 use falconer_wire::request::Request;
@@ -317,7 +318,7 @@ impl OldZooCfg {
 }
 
 fn read(file: &Path) -> Result<String, String> {
-    falconer_config::read(file).map_err(|error| error.to_string())
+    text_file::read(file).map_err(|error| error.to_string())
 }
 
 /// Reads the file `named` by the zoo.cfg `file`. Also looks next to `file`, in case both were

@@ -7,7 +7,7 @@ use super::process::{ProbedState, probe_all};
 use super::settings::Findings;
 use super::status::{ShadowInspection, ShadowStatus, obstacles};
 use super::{ControlRequest, curator, server_name};
-use falconer_runtime::logging::Escaped;
+use falconer_host::escape::Escaped;
 use falconer_wire::members::{Member, Members};
 use falconer_zookeeper::{CutoverPlan, CutoverStep};
 use std::fmt;

@@ -1,7 +1,7 @@
 //! Progress output of a switch. A separate thread writes it, so that a slow or closed standard
 //! output can neither stall nor abort the switch.
 
-use falconer_runtime::logging::Escaped;
+use falconer_host::escape::Escaped;
 use std::io::{self, Write};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;

@@ -4,8 +4,8 @@
 use super::old::OldEnsemble;
 use super::settings::{remedy, supports_scheme};
 use falconer_config::Settings;
+use falconer_config::placement::ThreadPlacement;
 use falconer_core::acl::acl_bytes;
-use falconer_runtime::ThreadPlacement;
 use falconer_runtime::resources::{ResourcePlan, SystemLimits};
 use falconer_tree::QuotaValues;
 use falconer_tree::owner::NodeOwner;

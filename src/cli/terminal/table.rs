@@ -1,6 +1,6 @@
 //! Text tables whose cells come from clients or servers.
 
-use falconer_runtime::logging::Escaped;
+use falconer_host::escape::Escaped;
 
 /// Formats rows as lines with aligned columns. Escapes the cells.
 pub(crate) fn aligned(rows: &[Vec<String>]) -> Vec<String> {

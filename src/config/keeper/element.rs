@@ -1,7 +1,7 @@
 //! The tree of elements that ClickHouse's XML and YAML files both describe, and the rules for
 //! merging two trees.
 
-use crate::{ConfigError, ConfigLocation};
+use falconer_client::config::error::{ConfigError, ConfigLocation};
 use std::collections::BTreeMap;
 
 /// Attributes that name the source of an element's content.

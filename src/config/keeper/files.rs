@@ -4,7 +4,9 @@
 use super::element::Element;
 use super::references::References;
 use super::{SECTIONS, syntax};
-use crate::{ConfigError, ConfigLocation, java_properties, read};
+use falconer_client::config::error::{ConfigError, ConfigLocation};
+use falconer_client::config::properties::java_properties;
+use falconer_client::config::text_file::read;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

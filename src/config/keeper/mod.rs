@@ -13,16 +13,18 @@ pub use files::KeeperFiles;
 pub use files::find_keeper_data;
 
 use super::builder::ConfigBuilder;
-use super::ensemble::{ListedMember, ServerConfig, find_own, is_on_loopback};
+use super::ensemble::{ListedMember, find_own, is_on_loopback};
 use super::settings::SETTINGS;
+use super::spelling;
 use super::values::{parse_path, resolve};
-use super::{ConfigError, read, spelling};
 use crate::fourletter::Whitelist;
 use element::Element;
 use falconer_auth::tls::ClientAuth;
+use falconer_client::config::error::ConfigError;
+use falconer_client::config::text_file::read;
 use falconer_log::{segment, superblock};
 use falconer_wire::limits::FRAME_BYTES_CEILING;
-use falconer_wire::members::{IDS, is_wildcard};
+use falconer_wire::members::{IDS, Member, is_wildcard};
 use std::collections::BTreeSet;
 use std::net::UdpSocket;
 use std::ops::RangeInclusive;
@@ -577,9 +579,9 @@ fn member(server: &mut Element) -> Result<ListedMember, ConfigError> {
     let observer = !server
         .take("can_become_leader")
         .map_or(Ok(true), |element| element.as_bool())?;
-    let member = ServerConfig {
+    let member = Member {
         observer,
-        ..ServerConfig::new(id, host.trim_matches(['[', ']']).into(), port)
+        ..Member::new(id, host.trim_matches(['[', ']']).into(), port)
     };
     Ok(ListedMember {
         place: server.place.clone(),

@@ -2,7 +2,7 @@
 
 use super::element::{DEPTH_MAX, Element};
 use super::{files, syntax};
-use crate::ConfigError;
+use falconer_client::config::error::ConfigError;
 use std::path::PathBuf;
 
 /// The [`Element::weight`] that references may insert, beyond that of the file of includes. Content

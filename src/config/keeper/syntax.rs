@@ -3,7 +3,7 @@
 
 use super::element::{DEPTH_MAX, Element};
 use super::entities;
-use crate::{ConfigError, ConfigLocation};
+use falconer_client::config::error::{ConfigError, ConfigLocation};
 use saphyr_parser::{Event, Parser, ScalarStyle};
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -9,12 +9,12 @@ use crate::peer::queries::PeerResponse;
 use crate::survey::PeerStatuses;
 use falconer_admin::failures::FailureLog;
 use falconer_admin::findings::{Finding, Severity, SurveyError, SurveyedServer};
-use falconer_admin::fourletter::STATUS;
 use falconer_admin::history::TICK_MS;
 use falconer_admin::membership::ListedServer;
 use falconer_admin::report::EnsembleReport;
 use falconer_admin::status::ServerStatus;
 use falconer_admin::{ProblemCounts, ServerStats, membership};
+use falconer_config::fourletter::STATUS;
 use std::time::Duration;
 
 /// The figures in a finding change at every check, so it is logged again at most this often.

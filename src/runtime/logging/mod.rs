@@ -2,11 +2,10 @@
 //!
 //! An unknown level or module in a filter is an error, so that a typo cannot silence the log.
 
-pub use falconer_host::escape::{Escaped, escape_message, needs_escape};
-
 mod output;
 
 use falconer_config::{LogFormat, Settings};
+use falconer_host::escape::{Escaped, escape_message};
 use output::LogOutput;
 pub(crate) use output::{confine_writer, flush};
 use std::fmt::{self, Arguments, Display};

@@ -95,7 +95,7 @@ impl Endpoints {
 
 /// Makes the settings that are cheap only before the process has threads and a large heap.
 pub fn prepare_process() {
-    sys::reserve_descriptors(sys::raise_open_files().min(DESCRIPTORS_RESERVED));
+    sys::reserve_descriptors(falconer_host::process::raise_open_files().min(DESCRIPTORS_RESERVED));
     sys::use_small_pages();
     sys::survive_file_size_limit();
 }

@@ -314,7 +314,7 @@ async fn unmatched(state: Arc<HttpState>, is_admin: bool, request: Request) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
-    use falconer_admin::fourletter;
+    use falconer_config::fourletter;
     use std::collections::BTreeSet;
 
     fn method(route: &Route) -> &'static str {
