@@ -3,7 +3,7 @@
 //! round trip.
 #![no_main]
 
-use falconer_zab::message::PeerMessage;
+use falconer_zab::message::ZabMessage;
 use falconer_zab::peer::{
     FrameReceiver, PeerFrame, PeerHandshake, PeerHello, PeerSecretKey, SessionKeys, frame_around,
 };
@@ -101,12 +101,12 @@ fuzz_target!(|data: &[u8]| {
                 && batch.as_ref().map_or(&[][..], |batch| batch.bytes()) == sent_batch
         );
         let message = match batch {
-            Some(batch) => PeerMessage::with_batch(&fields, batch),
-            None => PeerMessage::decode(&fields),
+            Some(batch) => ZabMessage::with_batch(&fields, batch),
+            None => ZabMessage::decode(&fields),
         };
         let Ok(message) = message else { continue };
         let mut again = Vec::new();
         message.encode(&mut again);
-        assert_eq!(PeerMessage::decode(&again[4..]).as_ref(), Ok(&message));
+        assert_eq!(ZabMessage::decode(&again[4..]).as_ref(), Ok(&message));
     }
 });

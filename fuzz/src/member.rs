@@ -8,7 +8,7 @@
 use falconer_core::conn_id::ConnId;
 use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::message::{ToSequencer, next_record};
-use falconer_core::sequencer::{LinkFrame, Sequencer, SequencerConfig, SequencerEffect};
+use falconer_core::sequencer::{PeerMessage, Sequencer, SequencerConfig, SequencerEffect};
 use falconer_core::shard::ShardShared;
 use falconer_core::shard::{ConnectionCounts, Shard, ShardAction, ShardConfig};
 use falconer_log::EpochPromise;
@@ -25,7 +25,7 @@ use falconer_wire::record::ConnectRequest;
 use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
 use falconer_wire::txn::{Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
-use falconer_zab::message::{PeerMessage, SyncMode, frame_len};
+use falconer_zab::message::{SyncMode, ZabMessage, frame_len};
 use falconer_zab::quorum::Ensemble;
 use falconer_zab::{RoleStatus, ZabConfig, ZabEffect, ZabStartState};
 use std::collections::VecDeque;
@@ -111,13 +111,13 @@ fn remember<T: PartialEq>(list: &mut Vec<T>, item: T) {
 
 /// Returns the responses to `message` of a correct peer that has no history or has just become
 /// leader.
-fn honest_answers(message: PeerMessage<'_>) -> Vec<Vec<u8>> {
+fn honest_answers(message: ZabMessage<'_>) -> Vec<Vec<u8>> {
     let last = LogPosition::default();
     let member = true;
     let granted = true;
     let answers = match message {
-        PeerMessage::PreVote { round, .. } => {
-            vec![PeerMessage::PreVoteReply {
+        ZabMessage::PreVote { round, .. } => {
+            vec![ZabMessage::PreVoteReply {
                 round,
                 granted,
                 member,
@@ -127,8 +127,8 @@ fn honest_answers(message: PeerMessage<'_>) -> Vec<Vec<u8>> {
                 last,
             }]
         }
-        PeerMessage::NewEpoch { epoch, .. } => {
-            vec![PeerMessage::AckEpoch {
+        ZabMessage::NewEpoch { epoch, .. } => {
+            vec![ZabMessage::AckEpoch {
                 epoch,
                 attempt: 1,
                 granted,
@@ -138,7 +138,7 @@ fn honest_answers(message: PeerMessage<'_>) -> Vec<Vec<u8>> {
                 table: vec![last],
             }]
         }
-        PeerMessage::AckEpoch {
+        ZabMessage::AckEpoch {
             epoch,
             attempt,
             granted: true,
@@ -161,12 +161,12 @@ fn honest_answers(message: PeerMessage<'_>) -> Vec<Vec<u8>> {
             let batch = builder.close(CLUSTER, Zxid::ZERO, after, AlignedBuf::with_capacity(0));
             let batch = Some(RawBatch::copy_of(batch.bytes()));
             vec![
-                PeerMessage::SyncStart {
+                ZabMessage::SyncStart {
                     epoch,
                     attempt,
                     sync: SyncMode::Diff,
                 },
-                PeerMessage::Append {
+                ZabMessage::Append {
                     epoch,
                     committed: first,
                     round: 1,
@@ -174,7 +174,7 @@ fn honest_answers(message: PeerMessage<'_>) -> Vec<Vec<u8>> {
                 },
             ]
         }
-        PeerMessage::Append {
+        ZabMessage::Append {
             epoch,
             round,
             batch,
@@ -183,7 +183,7 @@ fn honest_answers(message: PeerMessage<'_>) -> Vec<Vec<u8>> {
             let upto = batch
                 .and_then(|batch| batch.check().ok())
                 .map_or(last, |batch| batch.position());
-            vec![PeerMessage::Ack {
+            vec![ZabMessage::Ack {
                 epoch,
                 upto,
                 round,
@@ -192,7 +192,7 @@ fn honest_answers(message: PeerMessage<'_>) -> Vec<Vec<u8>> {
         }
         _ => Vec::new(),
     };
-    let encoded = |message: PeerMessage<'_>| {
+    let encoded = |message: ZabMessage<'_>| {
         let mut frame = Vec::new();
         message.encode(&mut frame);
         frame
@@ -464,8 +464,8 @@ impl Member {
         match effect {
             ZabEffect::Send { peer, message } => {
                 let frame = message.to_frame();
-                let decoded = LinkFrame::decode(&frame[4..], None);
-                let LinkFrame::Message(message) = decoded.expect("the server sends valid frames")
+                let decoded = PeerMessage::decode(&frame[4..], None);
+                let PeerMessage::Zab(message) = decoded.expect("the server sends valid frames")
                 else {
                     return;
                 };
@@ -533,16 +533,16 @@ impl Member {
     /// messages.
     fn record_outgoing(&mut self, frame: &[u8]) {
         let known = &mut self.known;
-        match PeerMessage::decode(&frame[4..]).expect("the server sends valid messages") {
-            PeerMessage::PreVote { round, last, .. } => {
+        match ZabMessage::decode(&frame[4..]).expect("the server sends valid messages") {
+            ZabMessage::PreVote { round, last, .. } => {
                 remember(&mut known.numbers, round);
                 remember(&mut known.positions, last);
             }
-            PeerMessage::NewEpoch { epoch, last, .. } => {
+            ZabMessage::NewEpoch { epoch, last, .. } => {
                 known.epoch = epoch;
                 remember(&mut known.positions, last);
             }
-            PeerMessage::AckEpoch {
+            ZabMessage::AckEpoch {
                 attempt,
                 promised,
                 table,
@@ -554,13 +554,13 @@ impl Member {
                     remember(&mut known.positions, position);
                 }
             }
-            PeerMessage::Append { round, batch, .. } => {
+            ZabMessage::Append { round, batch, .. } => {
                 remember(&mut known.numbers, round);
                 if let Some(b) = batch.and_then(|batch| batch.check().ok()) {
                     remember(&mut known.positions, b.position());
                 }
             }
-            PeerMessage::Ack { upto, round, .. } => {
+            ZabMessage::Ack { upto, round, .. } => {
                 remember(&mut known.numbers, round);
                 remember(&mut known.positions, upto);
             }

@@ -9,7 +9,7 @@ use falconer_wire::code::Code;
 use falconer_wire::raw_batch::RawBatch;
 use falconer_wire::txn::{AclRef, Change, Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
-use falconer_zab::message::{EpochKind, ForwardResponseCode, PeerMessage, SyncMode};
+use falconer_zab::message::{EpochKind, ForwardResponseCode, SyncMode, ZabMessage};
 use falconer_zab::watermarks::AckWatermark;
 
 /// Real protocol state, which makes the generated messages plausible.
@@ -54,7 +54,7 @@ pub fn invent_history(
     let count = 1 + faulty.below(3) as u64;
     let batch = Some(faulty.batch_of(after, after.zxid.0.wrapping_add(1), count));
     let committed = Zxid(after.zxid.0.saturating_add(count));
-    PeerMessage::Append {
+    ZabMessage::Append {
         epoch: known.epoch,
         committed,
         round: faulty.number(),
@@ -308,19 +308,19 @@ impl FaultyPeer<'_, '_> {
         )
     }
 
-    fn message(&mut self) -> PeerMessage<'static> {
+    fn message(&mut self) -> ZabMessage<'static> {
         let epoch = self.epoch();
         let cluster = self.known.cluster ^ u128::from(self.one_in(10));
         let member = !self.one_in(4);
         let granted = !self.one_in(3);
         match self.below(19) {
-            0 => PeerMessage::PreVote {
+            0 => ZabMessage::PreVote {
                 round: self.number(),
                 last: self.position(),
                 members: Zxid::ZERO,
                 ended: epoch,
             },
-            1 => PeerMessage::PreVoteReply {
+            1 => ZabMessage::PreVoteReply {
                 round: self.number(),
                 granted,
                 member,
@@ -337,7 +337,7 @@ impl FaultyPeer<'_, '_> {
                     EpochKind::Established,
                     EpochKind::Established,
                 ][self.below(5)];
-                PeerMessage::NewEpoch {
+                ZabMessage::NewEpoch {
                     epoch,
                     kind,
                     cluster,
@@ -349,7 +349,7 @@ impl FaultyPeer<'_, '_> {
             4 | 5 => {
                 let attempt = self.number();
                 let promised = self.epoch();
-                PeerMessage::AckEpoch {
+                ZabMessage::AckEpoch {
                     epoch,
                     attempt,
                     granted,
@@ -365,19 +365,19 @@ impl FaultyPeer<'_, '_> {
                     2 => SyncMode::Trunc(self.position()),
                     _ => SyncMode::Snap(self.snapshot()),
                 };
-                PeerMessage::SyncStart {
+                ZabMessage::SyncStart {
                     epoch,
                     attempt: self.number(),
                     sync,
                 }
             }
-            8 => PeerMessage::NeedSnapshot { epoch },
-            9 => PeerMessage::SnapshotWanted {
+            8 => ZabMessage::NeedSnapshot { epoch },
+            9 => ZabMessage::SnapshotWanted {
                 epoch,
                 zxid: self.position().zxid,
                 offset: [0, 1, 899, u64::MAX][self.below(4)],
             },
-            10 => PeerMessage::SnapshotChunk {
+            10 => ZabMessage::SnapshotChunk {
                 epoch,
                 zxid: self.position().zxid,
                 offset: self.below(2) as u64,
@@ -390,20 +390,20 @@ impl FaultyPeer<'_, '_> {
                 } else {
                     self.position().zxid
                 };
-                PeerMessage::Append {
+                ZabMessage::Append {
                     epoch,
                     committed,
                     round: self.number(),
                     batch,
                 }
             }
-            14 => PeerMessage::Ack {
+            14 => ZabMessage::Ack {
                 epoch,
                 upto: self.position(),
                 round: self.number(),
                 full: self.one_in(4),
             },
-            15 => PeerMessage::Touch {
+            15 => ZabMessage::Touch {
                 epoch,
                 round: self.number(),
                 sessions: vec![0, i64::MIN, 1 << 56 | 1],
@@ -421,7 +421,7 @@ impl FaultyPeer<'_, '_> {
                     ForwardResponseCode::Drop,
                     ForwardResponseCode::Synced,
                 ][self.below(3)];
-                PeerMessage::Answer {
+                ZabMessage::Answer {
                     epoch,
                     boot,
                     shard,
@@ -431,26 +431,26 @@ impl FaultyPeer<'_, '_> {
                     code,
                 }
             }
-            17 if self.one_in(2) => PeerMessage::Watermarks {
+            17 if self.one_in(2) => ZabMessage::Watermarks {
                 disks: vec![AckWatermark {
                     server: self.below(5) as u16,
                     disk_id: 1,
                     zxid: Zxid(self.number()),
                 }],
             },
-            17 if self.one_in(2) => PeerMessage::Admitted { epoch },
-            17 if self.one_in(2) => PeerMessage::RelayOffer { epoch, on: granted },
-            17 => PeerMessage::RelayedBy {
+            17 if self.one_in(2) => ZabMessage::Admitted { epoch },
+            17 if self.one_in(2) => ZabMessage::RelayOffer { epoch, on: granted },
+            17 => ZabMessage::RelayedBy {
                 epoch,
                 source: self.below(5) as u16,
                 member,
                 disk_id: 1,
             },
-            _ if self.one_in(2) => PeerMessage::StepDown {
+            _ if self.one_in(2) => ZabMessage::StepDown {
                 successor: self.below(4) as u16,
             },
             // A malformed request.
-            _ => PeerMessage::Forward {
+            _ => ZabMessage::Forward {
                 epoch,
                 boot: 1,
                 shard: u16::MAX,
@@ -482,7 +482,7 @@ mod tests {
             .map(|_| invent(&known, &mut |n| rng.below(n)))
             .collect();
         let whole = |frame: &&Vec<u8>| {
-            frame_len(frame) == Ok(Some(frame.len())) && PeerMessage::decode(&frame[4..]).is_ok()
+            frame_len(frame) == Ok(Some(frame.len())) && ZabMessage::decode(&frame[4..]).is_ok()
         };
         assert!(frames.iter().filter(whole).count() > 1500);
     }

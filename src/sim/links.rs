@@ -3,7 +3,7 @@
 
 use falconer_core::pipeline::PeerEvent;
 use falconer_wire::zxid::Zxid;
-use falconer_zab::message::{PeerMessage, frame_len};
+use falconer_zab::message::{ZabMessage, frame_len};
 use falconer_zab::peer::{IdHolders, PeerFrame, Reassembly};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -148,8 +148,8 @@ impl SimPeerLinks {
             .map(|link| link.generation)
     }
 
-    pub(crate) fn note_watermarks(&mut self, message: &PeerMessage<'_>) {
-        let PeerMessage::Watermarks { disks } = message else {
+    pub(crate) fn note_watermarks(&mut self, message: &ZabMessage<'_>) {
+        let ZabMessage::Watermarks { disks } = message else {
             return;
         };
         for disk in disks {
@@ -181,7 +181,7 @@ impl SimPeerLinks {
             PeerEvent::Down { peer, .. } => drop(self.went_down.insert(*peer)),
             PeerEvent::Message { frame, .. } => {
                 if frame.fields.len() <= SEEN_BYTES_MAX
-                    && let Ok(message) = PeerMessage::decode(&frame.fields)
+                    && let Ok(message) = ZabMessage::decode(&frame.fields)
                 {
                     self.note_watermarks(&message);
                 }

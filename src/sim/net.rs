@@ -4,7 +4,7 @@
 //! packet by packet.
 
 use falconer_wire::random::SimRng;
-use falconer_zab::message::{EncodedPeerMessage, PeerMessage};
+use falconer_zab::message::{EncodedPeerMessage, ZabMessage};
 use falconer_zab::peer::SendQueue;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -43,8 +43,8 @@ struct SimPipe {
 fn is_heartbeat(message: &EncodedPeerMessage) -> bool {
     message.batch.is_none()
         && matches!(
-            PeerMessage::decode(&message.head[4..]),
-            Ok(PeerMessage::Append { .. })
+            ZabMessage::decode(&message.head[4..]),
+            Ok(ZabMessage::Append { .. })
         )
 }
 

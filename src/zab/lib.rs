@@ -48,7 +48,7 @@ pub use follower::HistoryConflict;
 pub use leader::TransferOutcome;
 pub use leader::priority;
 use leader::priority::PriorityAnnouncement;
-use protocol::message::{EncodedPeerMessage, ForwardResponseCode, PeerMessage};
+use protocol::message::{EncodedPeerMessage, ForwardResponseCode, ZabMessage};
 pub use protocol::{frame_kind, message};
 pub use replication::learners::LearnerStats;
 use replication::repair::LogRepair;
@@ -287,9 +287,9 @@ impl Zab {
     pub fn receive<'a>(
         &mut self,
         peer: u16,
-        message: PeerMessage<'a>,
+        message: ZabMessage<'a>,
         now_ms: u64,
-    ) -> Option<PeerMessage<'a>> {
+    ) -> Option<ZabMessage<'a>> {
         let role = &mut self.role;
         let cx = self.cx.at(now_ms);
 
@@ -305,12 +305,12 @@ impl Zab {
         cx.note_reported_log(peer, &message);
         role.note_sign_of_life(cx, peer, &message);
         match message {
-            PeerMessage::RepairRequest(missing) => cx.on_repair_request(peer, missing),
+            ZabMessage::RepairRequest(missing) => cx.on_repair_request(peer, missing),
             // A server under repair behaves as if it were down.
             message if role.repair().is_some() && !mutant!(DamagedLogVotes) => {
                 role.on_message(cx, peer, message)
             }
-            PeerMessage::PreVote {
+            ZabMessage::PreVote {
                 round,
                 last,
                 members,
@@ -323,7 +323,7 @@ impl Zab {
                 );
                 role.on_pre_vote(cx, peer, round, last, members);
             }
-            PeerMessage::PreVoteReply {
+            ZabMessage::PreVoteReply {
                 round,
                 granted,
                 member,
@@ -346,7 +346,7 @@ impl Zab {
                     },
                 );
             }
-            PeerMessage::NewEpoch {
+            ZabMessage::NewEpoch {
                 epoch,
                 kind,
                 cluster,
@@ -367,7 +367,7 @@ impl Zab {
                     },
                 );
             }
-            PeerMessage::AckEpoch {
+            ZabMessage::AckEpoch {
                 epoch,
                 attempt,
                 granted: true,
@@ -388,11 +388,11 @@ impl Zab {
                     },
                 );
             }
-            PeerMessage::RelayOffer { epoch, on } => {
+            ZabMessage::RelayOffer { epoch, on } => {
                 cx.relays.on_offer(peer, epoch, on);
                 role.on_message(cx, peer, message);
             }
-            PeerMessage::Watermarks { disks } => {
+            ZabMessage::Watermarks { disks } => {
                 cx.on_watermarks(
                     peer,
                     &disks,
@@ -402,7 +402,7 @@ impl Zab {
                 );
             }
             // Its heartbeat round has a meaning only in its own epoch.
-            PeerMessage::Touch { epoch, .. } => {
+            ZabMessage::Touch { epoch, .. } => {
                 return role
                     .leader()
                     .is_some_and(|leader| leader.epoch == epoch)
@@ -410,10 +410,10 @@ impl Zab {
             }
             // The sender resubmits what an earlier leadership did not commit, so a late copy would
             // execute twice.
-            PeerMessage::Forward { epoch, .. } => {
+            ZabMessage::Forward { epoch, .. } => {
                 return role.has_led_since(epoch).then_some(message);
             }
-            PeerMessage::Answer { .. } => return role.follows(peer).then_some(message),
+            ZabMessage::Answer { .. } => return role.follows(peer).then_some(message),
             message => role.on_message(cx, peer, message),
         }
         None
@@ -722,7 +722,7 @@ impl Zab {
         let follower = self.role.follower().expect("only a follower forwards");
         self.cx.outbox.send(
             follower.leader,
-            &PeerMessage::Forward {
+            &ZabMessage::Forward {
                 epoch: follower.epoch,
                 boot,
                 shard,
@@ -747,7 +747,7 @@ impl Zab {
             server,
             shard,
         } = *origin;
-        let message = PeerMessage::Answer {
+        let message = ZabMessage::Answer {
             epoch: self.role.led_epoch()?,
             boot,
             shard,
@@ -768,7 +768,7 @@ impl Zab {
         if let Some(follower) = self.role.follower() {
             self.cx.outbox.send(
                 follower.leader,
-                &PeerMessage::Touch {
+                &ZabMessage::Touch {
                     epoch: follower.epoch,
                     round,
                     sessions,

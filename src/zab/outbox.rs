@@ -2,7 +2,7 @@
 //! for a connected peer.
 
 use super::ZabEffect;
-use super::protocol::message::{EncodedPeerMessage, PeerMessage};
+use super::protocol::message::{EncodedPeerMessage, ZabMessage};
 use std::collections::{BTreeMap, VecDeque};
 
 #[derive(Default)]
@@ -59,7 +59,7 @@ impl Outbox {
         self.peers.get(&peer).copied().unwrap_or(0)
     }
 
-    pub(super) fn send(&mut self, peer: u16, message: &PeerMessage<'_>) {
+    pub(super) fn send(&mut self, peer: u16, message: &ZabMessage<'_>) {
         if self.is_up(peer) {
             self.push(ZabEffect::Send {
                 peer,
@@ -69,7 +69,7 @@ impl Outbox {
     }
 
     /// Sends `message` to the connected peers that satisfy `to`.
-    pub(super) fn broadcast(&mut self, message: &PeerMessage<'_>, to: impl Fn(u16) -> bool) {
+    pub(super) fn broadcast(&mut self, message: &ZabMessage<'_>, to: impl Fn(u16) -> bool) {
         let message = EncodedPeerMessage::new(message);
         let peers = self.peers.keys().copied().filter(|peer| to(*peer));
         self.effects.extend(peers.map(|peer| ZabEffect::Send {

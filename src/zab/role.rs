@@ -7,7 +7,7 @@ use super::election::{
 };
 use super::follower::FollowerState;
 use super::leader::LeaderState;
-use super::protocol::message::PeerMessage;
+use super::protocol::message::ZabMessage;
 use super::replication::learners::Learners;
 use super::replication::repair::LogRepair;
 use super::timing::liveness::is_sign_of_life;
@@ -194,7 +194,7 @@ impl ZabRole {
         &mut self,
         cx: &mut ZabContext,
         peer: u16,
-        message: &PeerMessage<'_>,
+        message: &ZabMessage<'_>,
     ) {
         match self {
             ZabRole::Leader(leader) if is_sign_of_life(message) => leader.on_sign_of_life(cx, peer),
@@ -209,7 +209,7 @@ impl ZabRole {
 
     /// Passes a message to the current role. A role ignores messages that are meant for another
     /// one.
-    pub(super) fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: PeerMessage<'_>) {
+    pub(super) fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: ZabMessage<'_>) {
         let next = match self {
             ZabRole::Leader(leader) => return leader.on_message(cx, peer, &message),
             ZabRole::Follower(follower) => follower.on_message(cx, peer, message),
@@ -291,7 +291,7 @@ impl ZabRole {
         if self.led_epoch().is_some() {
             // Include followers that have not seen the last renewal yet.
             cx.outbox.broadcast(
-                &PeerMessage::StepDown {
+                &ZabMessage::StepDown {
                     successor: encode_optional_id(successor),
                 },
                 |_| true,

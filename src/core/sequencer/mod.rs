@@ -21,7 +21,7 @@ mod routing;
 mod session;
 
 pub use config::{ReapConfig, SequencerConfig, SequencerQueueLimits};
-pub use ensemble::frames::LinkFrame;
+pub use ensemble::frames::PeerMessage;
 pub use ensemble::members::MembersConfig;
 pub use session::deadlines;
 pub use session::local::LocalSessionConfig;

@@ -9,7 +9,7 @@ use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::data_format;
 use falconer_wire::txn::ArchivedOp;
 use falconer_wire::zxid::Zxid;
-use falconer_zab::message::{EpochKind, PeerMessage};
+use falconer_zab::message::{EpochKind, ZabMessage};
 use falconer_zab::quorum::Ensemble;
 use falconer_zab::voters::members_in;
 use std::collections::{BTreeMap, BTreeSet};
@@ -497,9 +497,9 @@ impl InvariantChecker {
     }
 
     /// Checks a message that a server sends (A3, A4, D1, D2, D3).
-    pub(crate) fn sends(&mut self, server: u16, to: u16, message: &PeerMessage<'_>) {
+    pub(crate) fn sends(&mut self, server: u16, to: u16, message: &ZabMessage<'_>) {
         match message {
-            PeerMessage::NewEpoch { epoch, kind, .. } => {
+            ZabMessage::NewEpoch { epoch, kind, .. } => {
                 self.calls.insert((server, to, *epoch), *kind);
                 let promised = self.seen(server).promised;
                 assert!(
@@ -508,10 +508,10 @@ impl InvariantChecker {
                 );
             }
             // A candidate that has lost the epoch now offers to relay it.
-            PeerMessage::RelayOffer { epoch, on: true } => {
+            ZabMessage::RelayOffer { epoch, on: true } => {
                 _ = self.calls.remove(&(server, to, *epoch))
             }
-            PeerMessage::AckEpoch {
+            ZabMessage::AckEpoch {
                 epoch,
                 granted: true,
                 member,
@@ -524,13 +524,13 @@ impl InvariantChecker {
                 );
                 self.votes(server, to, *epoch, table);
             }
-            PeerMessage::Ack { upto, .. } if upto.zxid > Zxid::ZERO => {
+            ZabMessage::Ack { upto, .. } if upto.zxid > Zxid::ZERO => {
                 assert!(
                     self.seen(server).has(*upto),
                     "D1: server {server} acknowledges {upto:x?}, which it could lose"
                 );
             }
-            PeerMessage::PreVote { last, .. } | PeerMessage::PreVoteReply { last, .. }
+            ZabMessage::PreVote { last, .. } | ZabMessage::PreVoteReply { last, .. }
                 if last.zxid > Zxid::ZERO =>
             {
                 assert!(

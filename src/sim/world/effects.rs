@@ -5,7 +5,7 @@ use super::*;
 use crate::process::{PendingLogWrite, ThreadNotice};
 
 use falconer_core::pipeline::work::{BackgroundTask, FatalDiskError};
-use falconer_core::sequencer::LinkFrame;
+use falconer_core::sequencer::PeerMessage;
 use falconer_log::disk::Errno;
 use falconer_log::testing::disk::DiskFault;
 use falconer_zab::message::EncodedPeerMessage;
@@ -93,11 +93,11 @@ impl World {
             Ok(Some(frame.len())),
             "servers send complete frames"
         );
-        let message = match LinkFrame::decode(&frame[4..], None).expect("servers send valid frames")
-        {
-            LinkFrame::Message(message) => Some(message),
-            _ => None,
-        };
+        let message =
+            match PeerMessage::decode(&frame[4..], None).expect("servers send valid frames") {
+                PeerMessage::Zab(message) => Some(message),
+                _ => None,
+            };
         if let Some(message) = &message {
             self.invariants.sends(server, peer, message);
             self.on_forward(server, peer, message);
@@ -119,7 +119,7 @@ impl World {
                     generation,
                 },
             );
-            if matches!(message, Some(PeerMessage::Ack { epoch, upto, .. }) if upto.zxid > Zxid::ZERO && upto.zxid.epoch() < epoch)
+            if matches!(message, Some(ZabMessage::Ack { epoch, upto, .. }) if upto.zxid > Zxid::ZERO && upto.zxid.epoch() < epoch)
             {
                 self.claim_epoch_between(peer, at_us);
             }

@@ -29,7 +29,7 @@ use falconer_wire::limits::BATCH_BYTES_POOLED;
 use falconer_wire::random::SimRng;
 use falconer_wire::zxid::Zxid;
 use falconer_zab::RoleStatus;
-use falconer_zab::message::{PeerMessage, frame_len};
+use falconer_zab::message::{ZabMessage, frame_len};
 use falconer_zab::quorum::Ensemble;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};

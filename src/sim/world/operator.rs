@@ -166,9 +166,9 @@ impl World {
 
     /// Kills the leader that the poisoned request is sent to, at once or after a hang, and asserts
     /// that it is resent only once (L5).
-    pub(super) fn on_forward(&mut self, server: u16, leader: u16, message: &PeerMessage<'_>) {
+    pub(super) fn on_forward(&mut self, server: u16, leader: u16, message: &ZabMessage<'_>) {
         let (
-            PeerMessage::Forward {
+            ZabMessage::Forward {
                 boot,
                 shard,
                 submit,

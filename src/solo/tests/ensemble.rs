@@ -17,7 +17,7 @@ use falconer_wire::link_version;
 use falconer_wire::record::AuthId;
 use falconer_wire::request::AclList;
 use falconer_wire::zxid::Zxid;
-use falconer_zab::message::{EncodedPeerMessage, PeerMessage};
+use falconer_zab::message::{EncodedPeerMessage, ZabMessage};
 use falconer_zab::quorum::Ensemble;
 use falconer_zab::{RoleStatus, ZabConfig, ZabEffect, ZabStartState};
 use std::collections::BTreeMap;
@@ -460,7 +460,7 @@ fn a_late_request_does_not_recreate_a_session() {
         let TestMember {
             sequencer, state, ..
         } = ensemble.members.get_mut(&3).unwrap();
-        let forward = PeerMessage::Forward {
+        let forward = ZabMessage::Forward {
             epoch: sequencer.stats().epoch,
             boot: 1,
             shard: 0,
@@ -588,7 +588,7 @@ fn a_local_session_moves_during_its_upgrade() {
         ..submit
     }
     .record();
-    let forward = PeerMessage::Forward {
+    let forward = ZabMessage::Forward {
         epoch: sequencer.stats().epoch,
         boot: 1,
         shard: 0,

@@ -3,7 +3,7 @@
 
 use super::EpochVote;
 use crate::context::ZabContext;
-use crate::protocol::message::{EpochKind, PeerMessage};
+use crate::protocol::message::{EpochKind, ZabMessage};
 use crate::role::{NextRole, PreVoteDelay};
 use crate::transitions::Cause;
 use falconer_log::EpochPromise;
@@ -141,7 +141,7 @@ impl CandidateState {
     /// Tells the servers that wait for this candidate that it is alive: its voters, and during a
     /// renewal its followers.
     fn send_heartbeat(&self, cx: &mut ZabContext) {
-        let heartbeat = PeerMessage::Append {
+        let heartbeat = ZabMessage::Append {
             epoch: self.campaign.epoch,
             committed: Zxid::ZERO,
             round: 0,
@@ -196,10 +196,10 @@ impl CandidateState {
         &mut self,
         cx: &ZabContext,
         peer: u16,
-        message: &PeerMessage<'_>,
+        message: &ZabMessage<'_>,
     ) -> Option<NextRole> {
         match *message {
-            PeerMessage::AckEpoch {
+            ZabMessage::AckEpoch {
                 epoch,
                 granted: false,
                 promised,

@@ -20,7 +20,7 @@ pub(super) use looking::{AwaitedSuccessor, LookingState};
 
 use super::context::ZabContext;
 use super::follower::FollowerState;
-use super::protocol::message::{EpochKind, PeerMessage};
+use super::protocol::message::{EpochKind, ZabMessage};
 use super::role::ZabRole;
 use super::voting::restart::RestartBlock;
 use super::voting::watermarks::DiskState;
@@ -150,7 +150,7 @@ impl ZabRole {
         } = cx.own_pre_vote();
         cx.outbox.send(
             peer,
-            &PeerMessage::PreVoteReply {
+            &ZabMessage::PreVoteReply {
                 round,
                 granted,
                 member,
@@ -314,7 +314,7 @@ impl ZabRole {
             let table = cx.log.positions().epochs();
             return cx.outbox.send(
                 peer,
-                &PeerMessage::AckEpoch {
+                &ZabMessage::AckEpoch {
                     epoch,
                     attempt: 0,
                     granted,
@@ -383,10 +383,10 @@ impl ZabRole {
 
 impl ZabContext {
     /// Notes where the log of `peer` ends, if `message` says so.
-    pub(super) fn note_reported_log(&mut self, peer: u16, message: &PeerMessage<'_>) {
-        let (PeerMessage::PreVote { last, .. }
-        | PeerMessage::PreVoteReply { last, .. }
-        | PeerMessage::NewEpoch { last, .. }) = *message
+    pub(super) fn note_reported_log(&mut self, peer: u16, message: &ZabMessage<'_>) {
+        let (ZabMessage::PreVote { last, .. }
+        | ZabMessage::PreVoteReply { last, .. }
+        | ZabMessage::NewEpoch { last, .. }) = *message
         else {
             return;
         };
@@ -395,13 +395,13 @@ impl ZabContext {
             last.zxid,
             self.voters.is_voter(peer) && !self.is_quorum_by_itself(),
         );
-        let is_leader = matches!(*message, PeerMessage::NewEpoch { kind: EpochKind::Established, epoch, members, .. }
+        let is_leader = matches!(*message, ZabMessage::NewEpoch { kind: EpochKind::Established, epoch, members, .. }
             if epoch >= self.disk.promise().epoch && self.may_lead(peer, members));
         if is_leader || self.voters.is_voter(peer) {
             self.restart.on_report(peer, last.zxid, is_leader);
             let wants_no_vote = matches!(
                 message,
-                PeerMessage::PreVote {
+                ZabMessage::PreVote {
                     members: Zxid::ZERO,
                     ..
                 }
@@ -594,7 +594,7 @@ impl ZabContext {
         let ended = self.ended;
         self.outbox.send(
             peer,
-            &PeerMessage::PreVote {
+            &ZabMessage::PreVote {
                 round,
                 last,
                 members,
@@ -610,7 +610,7 @@ impl ZabContext {
         let members = self.voters.version();
         self.outbox.send(
             peer,
-            &PeerMessage::NewEpoch {
+            &ZabMessage::NewEpoch {
                 epoch,
                 kind,
                 cluster,

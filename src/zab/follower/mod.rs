@@ -8,7 +8,7 @@ mod silence;
 
 use super::context::ZabContext;
 use super::election::EpochRequest;
-use super::protocol::message::{EpochKind, PeerMessage, SyncMode};
+use super::protocol::message::{EpochKind, SyncMode, ZabMessage};
 use super::replication::learners::Learners;
 use super::role::{NextRole, PreVoteDelay};
 use super::transitions::Cause;
@@ -233,7 +233,7 @@ impl FollowerState {
         &mut self,
         cx: &mut ZabContext,
         peer: u16,
-        message: PeerMessage<'_>,
+        message: ZabMessage<'_>,
     ) -> Option<NextRole> {
         // Nothing of an epoch may change the log before its promise is durable (A1, V1).
         let is_source = |epoch| {
@@ -241,28 +241,28 @@ impl FollowerState {
         };
 
         match message {
-            PeerMessage::Append {
+            ZabMessage::Append {
                 epoch,
                 committed,
                 round,
                 batch,
             } if is_source(epoch) => self.on_append(cx, committed, round, batch),
-            PeerMessage::SyncStart {
+            ZabMessage::SyncStart {
                 epoch,
                 attempt,
                 sync,
             } if is_source(epoch) => return self.on_sync_start(cx, attempt, sync),
-            PeerMessage::SnapshotChunk {
+            ZabMessage::SnapshotChunk {
                 epoch,
                 zxid,
                 offset,
                 bytes,
             } if is_source(epoch) => self.on_chunk(cx, zxid, offset, bytes),
-            PeerMessage::StepDown { successor } if peer == self.leader => {
+            ZabMessage::StepDown { successor } if peer == self.leader => {
                 return Some(self.on_step_down(decode_optional_id(successor)));
             }
-            PeerMessage::RelayOffer { .. } => self.reconsider_source(cx),
-            PeerMessage::Ack {
+            ZabMessage::RelayOffer { .. } => self.reconsider_source(cx),
+            ZabMessage::Ack {
                 epoch,
                 upto,
                 round,
@@ -319,7 +319,7 @@ impl FollowerState {
     pub(super) fn on_promise_durable(&mut self, cx: &mut ZabContext, admits: bool) {
         if admits && self.stage != FollowerStage::Promising {
             cx.outbox
-                .send(self.leader, &PeerMessage::Admitted { epoch: self.epoch });
+                .send(self.leader, &ZabMessage::Admitted { epoch: self.epoch });
         }
         self.send_ack_epoch(cx);
     }
@@ -375,7 +375,7 @@ impl FollowerState {
         let table = cx.log.positions().epochs();
         cx.outbox.send(
             source,
-            &PeerMessage::AckEpoch {
+            &ZabMessage::AckEpoch {
                 epoch,
                 attempt,
                 granted: true,
@@ -389,7 +389,7 @@ impl FollowerState {
         if source != leader {
             cx.outbox.send(
                 leader,
-                &PeerMessage::RelayedBy {
+                &ZabMessage::RelayedBy {
                     epoch,
                     source,
                     member,
@@ -469,10 +469,8 @@ impl FollowerState {
             cx.disconnect(self.source, HistoryConflict::DISCONNECT_REASON);
         } else if !cx.log.positions().has(to) {
             self.stage = FollowerStage::NeedsSnapshot;
-            cx.outbox.send(
-                self.source,
-                &PeerMessage::NeedSnapshot { epoch: self.epoch },
-            );
+            cx.outbox
+                .send(self.source, &ZabMessage::NeedSnapshot { epoch: self.epoch });
         } else {
             assert!(
                 cx.is_disk_idle(),
@@ -525,7 +523,7 @@ impl FollowerState {
     fn request_chunk(&self, cx: &mut ZabContext, pointer: SnapshotPointer, offset: u64) {
         cx.outbox.send(
             self.source,
-            &PeerMessage::SnapshotWanted {
+            &ZabMessage::SnapshotWanted {
                 epoch: self.epoch,
                 zxid: pointer.position.zxid,
                 offset,
@@ -679,7 +677,7 @@ impl FollowerState {
         self.acked_ms = cx.now_ms;
         cx.outbox.send(
             self.source,
-            &PeerMessage::Ack {
+            &ZabMessage::Ack {
                 epoch: self.epoch,
                 upto,
                 round: self.round,

@@ -3,7 +3,7 @@
 use super::{FollowerStage, FollowerState};
 use crate::context::ZabContext;
 use crate::election::EpochVote;
-use crate::protocol::message::PeerMessage;
+use crate::protocol::message::ZabMessage;
 use crate::replication::relay::REPORT_BEATS;
 use falconer_wire::members::NO_SERVER;
 use falconer_wire::{data_format, mutant};
@@ -104,7 +104,7 @@ impl FollowerState {
             let disk_id = cx.disk.id();
             cx.outbox.send(
                 before,
-                &PeerMessage::RelayedBy {
+                &ZabMessage::RelayedBy {
                     epoch,
                     source,
                     member,
@@ -124,7 +124,7 @@ impl FollowerState {
             self.relay.reported_round = self.round;
             cx.outbox.send(
                 self.leader,
-                &PeerMessage::Ack {
+                &ZabMessage::Ack {
                     epoch: self.epoch,
                     upto: cx.log.durable(),
                     round: self.round,
@@ -164,7 +164,7 @@ impl FollowerState {
     pub(crate) fn reject_relay_request(cx: &mut ZabContext, peer: u16, epoch: u32) {
         if cx.config.relays {
             cx.outbox
-                .send(peer, &PeerMessage::RelayOffer { epoch, on: false });
+                .send(peer, &ZabMessage::RelayOffer { epoch, on: false });
         }
     }
 
@@ -223,7 +223,7 @@ impl FollowerState {
 
     fn notify_observers(&self, cx: &mut ZabContext) {
         cx.outbox.broadcast(
-            &PeerMessage::RelayOffer {
+            &ZabMessage::RelayOffer {
                 epoch: self.epoch,
                 on: self.relay.is_offered,
             },
@@ -236,7 +236,7 @@ impl FollowerState {
         if self.relay.is_offered {
             cx.outbox.send(
                 peer,
-                &PeerMessage::RelayOffer {
+                &ZabMessage::RelayOffer {
                     epoch: self.epoch,
                     on: true,
                 },

@@ -2,7 +2,7 @@
 
 use super::{FollowerStage, FollowerState};
 use crate::context::ZabContext;
-use crate::protocol::message::PeerMessage;
+use crate::protocol::message::ZabMessage;
 use crate::role::{NextRole, PreVoteDelay};
 use crate::timing::liveness::{AbandonedLeader, OwnStall, WAKE_BEATS};
 use crate::timing::timeouts::Silence;
@@ -25,9 +25,9 @@ pub(crate) struct LeaderPoll {
 impl FollowerState {
     /// The leader repeats its invitation until the promise is durable here, and sends nothing else
     /// meanwhile.
-    pub(crate) fn is_repeated_invitation(&self, message: &PeerMessage<'_>) -> bool {
+    pub(crate) fn is_repeated_invitation(&self, message: &ZabMessage<'_>) -> bool {
         self.stage == FollowerStage::Promising
-            && matches!(*message, PeerMessage::NewEpoch { epoch, .. } if epoch == self.epoch)
+            && matches!(*message, ZabMessage::NewEpoch { epoch, .. } if epoch == self.epoch)
     }
 
     pub(crate) fn on_partial_message(&mut self, cx: &mut ZabContext, peer: u16) {

@@ -13,7 +13,7 @@ pub use transfer::TransferOutcome;
 
 use super::context::ZabContext;
 use super::election::{Campaign, EpochVote};
-use super::protocol::message::{EpochKind, PeerMessage};
+use super::protocol::message::{EpochKind, ZabMessage};
 use super::replication::learners::{Learner, Learners};
 use super::replication::relay::REPORT_BEATS;
 use super::role::{NextRole, PreVoteDelay};
@@ -177,9 +177,9 @@ impl LeaderState {
         None
     }
 
-    pub(super) fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: &PeerMessage<'_>) {
+    pub(super) fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: &ZabMessage<'_>) {
         match *message {
-            PeerMessage::Ack {
+            ZabMessage::Ack {
                 epoch,
                 upto,
                 round,
@@ -196,13 +196,13 @@ impl LeaderState {
                     self.learners.replicate_to(cx, peer);
                 }
             }
-            PeerMessage::AckEpoch {
+            ZabMessage::AckEpoch {
                 epoch,
                 granted: false,
                 promised,
                 ..
             } if epoch == self.epoch => self.on_invitation_rejected(cx, peer, promised),
-            PeerMessage::Admitted { epoch } if epoch == self.epoch => {
+            ZabMessage::Admitted { epoch } if epoch == self.epoch => {
                 self.on_peer_admitted(cx, peer)
             }
             _ => self.learners.on_message(cx, peer, message),
@@ -339,7 +339,7 @@ impl LeaderState {
             self.sent_watermarks.clone_from(&disks);
             cx.raise_watermarks(&disks, true);
             cx.outbox
-                .broadcast(&PeerMessage::Watermarks { disks }, |peer| {
+                .broadcast(&ZabMessage::Watermarks { disks }, |peer| {
                     !self.learners.get(peer).is_some_and(Learner::is_relayed)
                 });
         }
@@ -395,7 +395,7 @@ impl LeaderState {
             falconer_wire::mark!("promoted observer recalled from its relay");
             cx.outbox.send(
                 peer,
-                &PeerMessage::RelayOffer {
+                &ZabMessage::RelayOffer {
                     epoch: self.epoch,
                     on: true,
                 },

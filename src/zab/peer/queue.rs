@@ -251,11 +251,11 @@ impl Reassembly {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::PeerMessage;
+    use crate::message::ZabMessage;
     use falconer_wire::zxid::Zxid;
 
     fn heartbeat(round: u64) -> EncodedPeerMessage {
-        EncodedPeerMessage::new(&PeerMessage::Append {
+        EncodedPeerMessage::new(&ZabMessage::Append {
             epoch: 1,
             committed: Zxid::ZERO,
             round,
@@ -265,7 +265,7 @@ mod tests {
 
     fn bulk(bytes: usize) -> EncodedPeerMessage {
         let submit: Vec<u8> = (0..bytes).map(|at| (at % 251) as u8).collect();
-        EncodedPeerMessage::new(&PeerMessage::Forward {
+        EncodedPeerMessage::new(&ZabMessage::Forward {
             epoch: 1,
             boot: 1,
             shard: 0,
@@ -308,7 +308,7 @@ mod tests {
         let mut receiver = Reassembly::default();
         let large = bulk(300_000);
         let small = bulk(10);
-        let ordered = EncodedPeerMessage::new(&PeerMessage::StepDown { successor: 0 });
+        let ordered = EncodedPeerMessage::new(&ZabMessage::StepDown { successor: 0 });
         queue.push(large.clone());
         assert!(send(&mut queue, &mut receiver).is_empty());
         for message in [&small, &heartbeat(1), &ordered, &bulk(11), &heartbeat(2)] {

@@ -40,7 +40,7 @@ macro_rules! declare_kinds {
 }
 
 declare_kinds! {
-    // The variants of `PeerMessage`.
+    // The variants of `ZabMessage`.
     PreVote = 1, Ordered;
     PreVoteReply = 2, Ordered;
     NewEpoch = 3, Ordered;
@@ -61,7 +61,7 @@ declare_kinds! {
     RepairResponse = 18, Bulk;
     RelayOffer = 19, Ordered;
     RelayedBy = 20, Ordered;
-    // The other variants of `sequencer::LinkFrame`.
+    // The other variants of `sequencer::PeerMessage`.
     ServerList = 21, Bulk;
     MemoryLimits = 29, Bulk;
     DigestQuery = 30, Bulk;

@@ -9,7 +9,7 @@ use super::progress::CatchUpProgress;
 use crate::ZabEffect;
 use crate::context::ZabContext;
 use crate::election::EpochVote;
-use crate::protocol::message::{EncodedPeerMessage, PeerMessage, SyncMode};
+use crate::protocol::message::{EncodedPeerMessage, SyncMode, ZabMessage};
 use falconer_log::snapshot::SnapshotPointer;
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::members::encode_optional_id;
@@ -253,17 +253,17 @@ impl Learners {
     // ---- synchronisation
 
     /// Handles the messages that a leader and a relay treat alike.
-    pub(crate) fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: &PeerMessage<'_>) {
+    pub(crate) fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: &ZabMessage<'_>) {
         match *message {
-            PeerMessage::NeedSnapshot { epoch } if epoch == self.epoch => {
+            ZabMessage::NeedSnapshot { epoch } if epoch == self.epoch => {
                 self.start_snapshot(cx, peer)
             }
-            PeerMessage::SnapshotWanted {
+            ZabMessage::SnapshotWanted {
                 epoch,
                 zxid,
                 offset,
             } if epoch == self.epoch => self.on_chunk_request(cx, peer, zxid, offset),
-            PeerMessage::RelayedBy {
+            ZabMessage::RelayedBy {
                 epoch,
                 source,
                 member,
@@ -345,7 +345,7 @@ impl Learners {
         cx.diff_syncs += 1;
         cx.outbox.send(
             peer,
-            &PeerMessage::SyncStart {
+            &ZabMessage::SyncStart {
                 epoch: self.epoch,
                 attempt: vote.attempt,
                 sync,
@@ -396,7 +396,7 @@ impl Learners {
 
         cx.outbox.send(
             peer,
-            &PeerMessage::SyncStart {
+            &ZabMessage::SyncStart {
                 epoch: self.epoch,
                 attempt: learner.attempt,
                 sync: SyncMode::Snap(pointer),
@@ -446,7 +446,7 @@ impl Learners {
                 if send.on_read(offset, bytes.len()) {
                     cx.outbox.send(
                         peer,
-                        &PeerMessage::SnapshotChunk {
+                        &ZabMessage::SnapshotChunk {
                             epoch,
                             zxid: pointer.position.zxid,
                             offset,
@@ -519,7 +519,7 @@ impl Learners {
         }
         if !concerned.is_empty() {
             cx.outbox.broadcast(
-                &PeerMessage::Append {
+                &ZabMessage::Append {
                     epoch,
                     committed,
                     round,

@@ -8,7 +8,7 @@
 
 use crate::ZabEffect;
 use crate::context::ZabContext;
-use crate::protocol::message::{EncodedPeerMessage, EpochKind, PeerMessage};
+use crate::protocol::message::{EncodedPeerMessage, EpochKind, ZabMessage};
 use falconer_log::repair::{CorruptRange, MissingBatch};
 use falconer_wire::batch::Batch;
 use falconer_wire::raw_batch::RawBatch;
@@ -76,12 +76,12 @@ impl LogRepair {
     }
 
     /// Handles repair responses, and notes whether the peers have a leader.
-    pub(crate) fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: PeerMessage<'_>) {
+    pub(crate) fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: ZabMessage<'_>) {
         match message {
-            PeerMessage::RepairResponse(missing, batch) => {
+            ZabMessage::RepairResponse(missing, batch) => {
                 self.on_response(cx, peer, missing, batch)
             }
-            PeerMessage::NewEpoch {
+            ZabMessage::NewEpoch {
                 kind: EpochKind::Established,
                 members,
                 ..
@@ -118,7 +118,7 @@ impl LogRepair {
         match next {
             Some(peer) => {
                 self.last_peer = peer;
-                cx.outbox.send(peer, &PeerMessage::RepairRequest(missing));
+                cx.outbox.send(peer, &ZabMessage::RepairRequest(missing));
             }
             None if self.without.is_empty() => {}
             None if self

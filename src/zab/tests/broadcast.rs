@@ -110,7 +110,7 @@ fn a_follower_that_stops_acknowledging_is_disconnected() {
 #[test]
 fn a_follower_reconnects_when_its_sync_stalls() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
-    let call = PeerMessage::NewEpoch {
+    let call = ZabMessage::NewEpoch {
         epoch: 5,
         kind: EpochKind::Established,
         cluster: 7,
@@ -134,7 +134,7 @@ fn a_follower_reconnects_when_its_sync_stalls() {
     let mut heard = |at_ms| {
         zab.receive(
             2,
-            PeerMessage::Append {
+            ZabMessage::Append {
                 epoch: 5,
                 committed: Zxid::ZERO,
                 round: at_ms,
@@ -180,7 +180,7 @@ fn a_batch_that_does_not_continue_the_log_is_refused() {
     let follower = 1 + leader % 3;
     let first = Zxid::begin(epoch);
     let stray = batch(first.next(), 12345, Zxid::ZERO);
-    let append = PeerMessage::Append {
+    let append = ZabMessage::Append {
         epoch,
         committed: Zxid::ZERO,
         round: 1,

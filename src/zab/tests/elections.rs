@@ -89,7 +89,7 @@ fn a_leader_renews_its_epoch_above_a_higher_promised_epoch() {
     let now_ms = net.now_ms;
     let mut refuse = |promised| {
         let table = vec![LogPosition::default()];
-        let refusal = PeerMessage::AckEpoch {
+        let refusal = ZabMessage::AckEpoch {
             epoch,
             attempt: 0,
             granted: false,
@@ -172,7 +172,7 @@ fn a_silent_leader_is_replaced_soon_after_the_election_timeout() {
 #[test]
 fn a_vote_is_persisted_before_it_is_sent_and_granted_once_per_epoch() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
-    let call = |epoch| PeerMessage::NewEpoch {
+    let call = |epoch| ZabMessage::NewEpoch {
         epoch,
         kind: EpochKind::Vote,
         cluster: 7,
@@ -193,8 +193,8 @@ fn a_vote_is_persisted_before_it_is_sent_and_granted_once_per_epoch() {
     net.zab(1).promised_durably(promise, now_ms);
     let granted = |effect| match effect {
         Some(ZabEffect::Send { message, peer }) => {
-            match PeerMessage::decode(&message.head[4..]).unwrap() {
-                PeerMessage::AckEpoch { granted, .. } => Some((peer, granted)),
+            match ZabMessage::decode(&message.head[4..]).unwrap() {
+                ZabMessage::AckEpoch { granted, .. } => Some((peer, granted)),
                 _ => None,
             }
         }
@@ -208,7 +208,7 @@ fn a_vote_is_persisted_before_it_is_sent_and_granted_once_per_epoch() {
 /// Returns whether `server` tells `peer` that its disk is rolled back, on a vote of `epoch` from an
 /// empty log.
 fn reports_rollback(net: &mut ZabTestNet, server: u16, peer: u16, epoch: u32) -> bool {
-    let vote = PeerMessage::AckEpoch {
+    let vote = ZabMessage::AckEpoch {
         epoch,
         attempt: 0,
         granted: true,
@@ -222,8 +222,8 @@ fn reports_rollback(net: &mut ZabTestNet, server: u16, peer: u16, epoch: u32) ->
 
     std::iter::from_fn(|| net.zab(server).next_effect()).any(|effect| match effect {
         ZabEffect::Send { message, .. } => matches!(
-            PeerMessage::decode(&message.to_frame()[4..]),
-            Ok(PeerMessage::Watermarks { .. })
+            ZabMessage::decode(&message.to_frame()[4..]),
+            Ok(ZabMessage::Watermarks { .. })
         ),
         _ => false,
     })

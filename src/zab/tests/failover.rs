@@ -81,8 +81,8 @@ fn a_peer_that_connects_during_a_round_gets_a_pre_vote() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     let asked = |zab: &mut Zab| match zab.next_effect() {
         Some(ZabEffect::Send { peer, message }) => {
-            match PeerMessage::decode(&message.head[4..]).unwrap() {
-                PeerMessage::PreVote { round, .. } => Some((peer, round)),
+            match ZabMessage::decode(&message.head[4..]).unwrap() {
+                ZabMessage::PreVote { round, .. } => Some((peer, round)),
                 _ => None,
             }
         }
@@ -107,7 +107,7 @@ fn a_follower_grants_a_pre_vote_once_it_suspects_the_leader() {
     let mut ask = |at_ms| {
         net.zab(two).receive(
             one,
-            PeerMessage::PreVote {
+            ZabMessage::PreVote {
                 round: at_ms,
                 last,
                 members: Zxid::ZERO,
@@ -119,8 +119,8 @@ fn a_follower_grants_a_pre_vote_once_it_suspects_the_leader() {
             panic!("a pre-vote gets a response")
         };
         matches!(
-            PeerMessage::decode(&message.head[4..]).unwrap(),
-            PeerMessage::PreVoteReply { granted: true, .. }
+            ZabMessage::decode(&message.head[4..]).unwrap(),
+            ZabMessage::PreVoteReply { granted: true, .. }
         )
     };
     assert!(!ask(heard_ms + 140), "a few heartbeats may be late");
@@ -128,7 +128,7 @@ fn a_follower_grants_a_pre_vote_once_it_suspects_the_leader() {
     let behind = LogPosition::default();
     net.zab(two).receive(
         one,
-        PeerMessage::PreVote {
+        ZabMessage::PreVote {
             round: 1,
             last: behind,
             members: Zxid::ZERO,

@@ -190,7 +190,7 @@ impl ZabTestNet {
                     let announcement = PriorityAnnouncement::decode(&frame[5..]).unwrap();
                     return self.zab(peer).on_priority(id, announcement);
                 }
-                let message = PeerMessage::decode(&frame[4..]).unwrap();
+                let message = ZabMessage::decode(&frame[4..]).unwrap();
                 self.zab(peer).receive(id, message, now_ms);
             }
             ZabEffect::Send { .. } => {}

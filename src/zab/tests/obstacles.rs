@@ -108,7 +108,7 @@ fn rollback_protection_names_the_server_that_it_waits_for() {
         let now_ms = net.now_ms;
         net.zab(server).receive(
             1,
-            PeerMessage::PreVote {
+            ZabMessage::PreVote {
                 round: 1,
                 last: longer,
                 members: END.zxid,

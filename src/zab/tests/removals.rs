@@ -16,7 +16,7 @@ fn position(zxid: Zxid) -> LogPosition {
 
 /// Whether `voter` votes for `candidate`, given the end of its log and its membership version.
 fn grants_vote(voter: &mut Zab, candidate: u16, last: Zxid, members: Zxid) -> bool {
-    let request = PeerMessage::NewEpoch {
+    let request = ZabMessage::NewEpoch {
         epoch: 4,
         kind: EpochKind::Vote,
         cluster: 7,
@@ -46,7 +46,7 @@ fn protected_before_removal() -> ZabTestNet {
         ..config
     };
     let mut net = ZabTestNet::with(3, 0, |_| start(&[position(BEFORE)], 1), configure);
-    let report = PeerMessage::PreVote {
+    let report = ZabMessage::PreVote {
         round: 1,
         last: position(REMOVED_VOTERS_END),
         members: Zxid::ZERO,

@@ -12,7 +12,7 @@
 use super::timeouts::Silence;
 use crate::context::ZabContext;
 use crate::protocol::frame_kind::FrameKind;
-use crate::protocol::message::{EncodedPeerMessage, PeerMessage};
+use crate::protocol::message::{EncodedPeerMessage, ZabMessage};
 use crate::{ZabConfig, ZabEffect};
 use falconer_wire::data_format;
 
@@ -21,8 +21,8 @@ const LINK_TIMEOUTS: u64 = 5;
 /// Heartbeats after which a follower or leader runs again at the latest, unless it is stalled.
 pub(crate) const WAKE_BEATS: u64 = 2;
 
-pub(crate) fn is_sign_of_life(message: &PeerMessage<'_>) -> bool {
-    use PeerMessage::{AckEpoch, NewEpoch, PreVote, PreVoteReply, Watermarks};
+pub(crate) fn is_sign_of_life(message: &ZabMessage<'_>) -> bool {
+    use ZabMessage::{AckEpoch, NewEpoch, PreVote, PreVoteReply, Watermarks};
     // Any server may send watermarks.
     !matches!(
         message,

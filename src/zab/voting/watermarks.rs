@@ -23,7 +23,7 @@
 use crate::context::ZabContext;
 use crate::election::EpochVote;
 use crate::outbox::Outbox;
-use crate::protocol::message::PeerMessage;
+use crate::protocol::message::ZabMessage;
 use crate::{RoleStatus, ZabEffect};
 use falconer_wire::batch::Batch;
 use falconer_wire::mutant;
@@ -209,7 +209,7 @@ impl AckWatermarks {
     pub(crate) fn send_all(&self, outbox: &mut Outbox, peer: u16) {
         let disks: Vec<AckWatermark> = self.acknowledged().collect();
         if !disks.is_empty() {
-            outbox.send(peer, &PeerMessage::Watermarks { disks });
+            outbox.send(peer, &ZabMessage::Watermarks { disks });
         }
     }
 
@@ -233,7 +233,7 @@ impl AckWatermarks {
                 ?disk,
                 "a peer's disk lacks acknowledged writes"
             );
-            outbox.send(peer, &PeerMessage::Watermarks { disks: vec![seen] });
+            outbox.send(peer, &ZabMessage::Watermarks { disks: vec![seen] });
             return disk;
         }
         let replaces = |admission: &AckWatermark| {
@@ -381,7 +381,7 @@ impl ZabContext {
             .filter(|_| self.disk.is_member())
         {
             self.outbox
-                .send(peer, &PeerMessage::Watermarks { disks: vec![seen] });
+                .send(peer, &ZabMessage::Watermarks { disks: vec![seen] });
         }
     }
 
@@ -476,7 +476,7 @@ impl ZabContext {
     pub(crate) fn report_own_rollback(&mut self, to: impl Fn(u16) -> bool) {
         if let Some(seen) = self.own_rollback() {
             self.outbox
-                .broadcast(&PeerMessage::Watermarks { disks: vec![seen] }, to);
+                .broadcast(&ZabMessage::Watermarks { disks: vec![seen] }, to);
         }
     }
 

@@ -1,6 +1,6 @@
 //! All peer messages that the search has met, in their wire encoding.
 
-use falconer_zab::message::PeerMessage;
+use falconer_zab::message::ZabMessage;
 use rustc_hash::FxHashMap;
 
 /// The name of every pre-vote round but the current one.
@@ -16,7 +16,7 @@ pub struct Messages {
 }
 
 impl Messages {
-    pub fn add(&mut self, message: &PeerMessage<'_>) -> Message {
+    pub fn add(&mut self, message: &ZabMessage<'_>) -> Message {
         let mut frame = Vec::new();
         message.encode(&mut frame);
         *self.by_frame.entry(frame).or_insert_with_key(|frame| {
@@ -25,8 +25,8 @@ impl Messages {
         })
     }
 
-    pub fn get(&self, message: Message) -> PeerMessage<'_> {
-        PeerMessage::decode(&self.frames[message.0 as usize][4..])
+    pub fn get(&self, message: Message) -> ZabMessage<'_> {
+        ZabMessage::decode(&self.frames[message.0 as usize][4..])
             .expect("servers send valid messages")
     }
 
@@ -34,18 +34,18 @@ impl Messages {
     /// pre-vote round.
     pub fn outdate(&mut self, message: Message, of_sender: bool) -> Message {
         let outdated = match self.get(message) {
-            PeerMessage::PreVote {
+            ZabMessage::PreVote {
                 last,
                 members,
                 ended,
                 ..
-            } if of_sender => PeerMessage::PreVote {
+            } if of_sender => ZabMessage::PreVote {
                 round: OLD_ROUND,
                 last,
                 members,
                 ended,
             },
-            PeerMessage::PreVoteReply {
+            ZabMessage::PreVoteReply {
                 granted,
                 member,
                 bootstraps,
@@ -53,7 +53,7 @@ impl Messages {
                 promised,
                 last,
                 ..
-            } if !of_sender => PeerMessage::PreVoteReply {
+            } if !of_sender => ZabMessage::PreVoteReply {
                 round: OLD_ROUND,
                 granted,
                 member,

@@ -13,7 +13,7 @@ use falconer_wire::txn::{Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
 use falconer_wire::{data_format, link_version};
 use falconer_zab::explore::{CURRENT_ROUND, Drawn, ExploredZab, NOW_MS, Timeout};
-use falconer_zab::message::{EncodedPeerMessage, EpochKind, PeerMessage};
+use falconer_zab::message::{EncodedPeerMessage, EpochKind, ZabMessage};
 use falconer_zab::positions::Positions;
 use falconer_zab::{RoleChange, RoleStatus, ZabConfig, ZabEffect, ZabStartState};
 
@@ -246,7 +246,7 @@ impl Server {
             Input::Receive(peer, message) => {
                 let message = shared.messages.get(message);
                 let before = (zab.role_status(), zab.epoch());
-                let call = if let PeerMessage::NewEpoch { epoch, kind, .. } = message {
+                let call = if let ZabMessage::NewEpoch { epoch, kind, .. } = message {
                     Some((epoch, kind))
                 } else {
                     None
@@ -469,25 +469,25 @@ impl Server {
     ) {
         let is_durable =
             |position: LogPosition| logs.has(self.disk.log, logs.with_chain(position.chain));
-        let (epoch, candidate) = match PeerMessage::decode(&message.to_frame()[4..])
+        let (epoch, candidate) = match ZabMessage::decode(&message.to_frame()[4..])
             .expect("servers send valid messages")
         {
-            PeerMessage::Ack { upto, .. } => {
+            ZabMessage::Ack { upto, .. } => {
                 return assert!(
                     is_durable(upto),
                     "D1: a server acknowledges a batch that is not durable"
                 );
             }
-            PeerMessage::PreVote { last, .. } => {
+            ZabMessage::PreVote { last, .. } => {
                 return assert!(
                     is_durable(last),
                     "D3: a candidate claims a batch that is not durable"
                 );
             }
-            PeerMessage::NewEpoch { epoch, kind, .. } => {
+            ZabMessage::NewEpoch { epoch, kind, .. } => {
                 (epoch, (kind != EpochKind::Established).then_some(self.id()))
             }
-            PeerMessage::AckEpoch {
+            ZabMessage::AckEpoch {
                 epoch,
                 granted: true,
                 member,
@@ -525,20 +525,20 @@ fn rename(
     messages: &mut Messages,
 ) -> Message {
     let frame = message.to_frame();
-    let mut message = PeerMessage::decode(&frame[4..]).expect("servers send valid messages");
+    let mut message = ZabMessage::decode(&frame[4..]).expect("servers send valid messages");
     match &mut message {
-        PeerMessage::PreVote { round, .. } => {
+        ZabMessage::PreVote { round, .. } => {
             *round = if *round == drawn.round.unwrap_or(CURRENT_ROUND) {
                 CURRENT_ROUND
             } else {
                 OLD_ROUND
             };
         }
-        PeerMessage::AckEpoch { attempt, .. } if drawn.attempt == Some(*attempt) => {
+        ZabMessage::AckEpoch { attempt, .. } if drawn.attempt == Some(*attempt) => {
             *attempt = new_attempt
         }
-        PeerMessage::Append { round, .. } => *round = (*round).min(1),
-        PeerMessage::Ack { round, .. } => *round = 0,
+        ZabMessage::Append { round, .. } => *round = (*round).min(1),
+        ZabMessage::Ack { round, .. } => *round = 0,
         _ => {}
     }
     messages.add(&message)

@@ -8,7 +8,7 @@ use super::iteration::Pipeline;
 use crate::handoff::message::{SubmitRequest, ToSequencer};
 use crate::pipeline::inputs::{ClockReading, PipelineInputs};
 use crate::prepare::lookups::ShardLookups;
-use falconer_zab::message::PeerMessage;
+use falconer_zab::message::ZabMessage;
 
 /// Maximum requests in one shard's turn. Preparing one takes about a microsecond.
 const REQUESTS_PER_TURN: usize = 256;
@@ -147,7 +147,7 @@ impl Pipeline {
                 return;
             }
             messages += 1;
-            if let Ok(PeerMessage::Forward { submit, .. }) = PeerMessage::decode(fields)
+            if let Ok(ZabMessage::Forward { submit, .. }) = ZabMessage::decode(fields)
                 && let Some(submit) = SubmitRequest::unvalidated(submit)
             {
                 operations += prefetch.add_write(submit.opcode, submit.body);

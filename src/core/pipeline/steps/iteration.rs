@@ -23,7 +23,7 @@ use crate::pipeline::timeline::BatchTimeline;
 use crate::pipeline::tree::AppliedTree;
 use crate::pipeline::work::{BackgroundTask, LoadPermit, SnapshotSource, TaskResult};
 use crate::sequencer::SequencerConfig;
-use crate::sequencer::{LinkFrame, PinPressure, Sequencer, SequencerEffect};
+use crate::sequencer::{PeerMessage, PinPressure, Sequencer, SequencerEffect};
 use falconer_log::LogConfig;
 use falconer_log::disk::Errno;
 use falconer_log::recovery::RecoveredLog;
@@ -400,8 +400,8 @@ impl Pipeline {
                     self.sequencer.peer_down(peer, now.ms);
                 }
                 PeerEvent::Message { peer, frame } => {
-                    let taken = match LinkFrame::decode(&frame.fields, frame.batch) {
-                        Ok(LinkFrame::Digest(message)) => {
+                    let taken = match PeerMessage::decode(&frame.fields, frame.batch) {
+                        Ok(PeerMessage::Digest(message)) => {
                             self.on_digest_message(peer, message, now);
                             Some(())
                         }

@@ -12,14 +12,14 @@ use crate::sequencer::session::lease::LeaseRequest;
 use falconer_tree::TreeView;
 use falconer_wire::raw_batch::RawBatch;
 use falconer_zab::frame_kind::FrameKind;
-use falconer_zab::message::{PeerDecodeError, PeerMessage};
+use falconer_zab::message::{PeerDecodeError, ZabMessage};
 use falconer_zab::priority::PriorityAnnouncement;
 
 /// One decoded frame.
 #[derive(PartialEq, Debug)]
-pub enum LinkFrame<'a> {
+pub enum PeerMessage<'a> {
     /// Elections, replication and forwarded requests.
-    Message(PeerMessage<'a>),
+    Zab(ZabMessage<'a>),
     ServerList(ListAnnouncement),
     MemoryLimits(MemoryLimits),
     /// The pipeline handles this one, because it owns the tree.
@@ -33,31 +33,31 @@ pub enum LinkFrame<'a> {
     Withdrawn(Withdrawal),
 }
 
-impl<'a> LinkFrame<'a> {
+impl<'a> PeerMessage<'a> {
     /// Decodes a frame without its length prefix. A batch in the frame arrives in a separate
     /// buffer.
     pub fn decode(frame: &'a [u8], batch: Option<RawBatch>) -> Result<Self, PeerDecodeError> {
         if let Some(batch) = batch {
-            return PeerMessage::with_batch(frame, batch).map(LinkFrame::Message);
+            return ZabMessage::with_batch(frame, batch).map(PeerMessage::Zab);
         }
         let (&byte, fields) = frame.split_first().ok_or(PeerDecodeError::Shape)?;
         match FrameKind::of(byte).ok_or(PeerDecodeError::Kind(byte))? {
-            FrameKind::ServerList => ListAnnouncement::decode(fields).map(LinkFrame::ServerList),
-            FrameKind::MemoryLimits => MemoryLimits::decode(fields).map(LinkFrame::MemoryLimits),
+            FrameKind::ServerList => ListAnnouncement::decode(fields).map(PeerMessage::ServerList),
+            FrameKind::MemoryLimits => MemoryLimits::decode(fields).map(PeerMessage::MemoryLimits),
             kind @ (FrameKind::DigestQuery | FrameKind::DigestReply) => {
                 DigestMessage::decode(kind, fields)
-                    .map(LinkFrame::Digest)
+                    .map(PeerMessage::Digest)
                     .ok_or(PeerDecodeError::Shape)
             }
-            FrameKind::LargeRequest if fields.is_empty() => Ok(LinkFrame::LargeRequest),
+            FrameKind::LargeRequest if fields.is_empty() => Ok(PeerMessage::LargeRequest),
             FrameKind::LeaderPriority => {
-                PriorityAnnouncement::decode(fields).map(LinkFrame::LeaderPriority)
+                PriorityAnnouncement::decode(fields).map(PeerMessage::LeaderPriority)
             }
-            FrameKind::LeaseRequest => LeaseRequest::decode(fields).map(LinkFrame::LeaseRequest),
-            FrameKind::LeaseGrant => LeaseRequest::decode(fields).map(LinkFrame::LeaseGrant),
-            FrameKind::Withdraw => Withdrawal::decode(fields).map(LinkFrame::Withdraw),
-            FrameKind::Withdrawn => Withdrawal::decode(fields).map(LinkFrame::Withdrawn),
-            _ => PeerMessage::decode(frame).map(LinkFrame::Message),
+            FrameKind::LeaseRequest => LeaseRequest::decode(fields).map(PeerMessage::LeaseRequest),
+            FrameKind::LeaseGrant => LeaseRequest::decode(fields).map(PeerMessage::LeaseGrant),
+            FrameKind::Withdraw => Withdrawal::decode(fields).map(PeerMessage::Withdraw),
+            FrameKind::Withdrawn => Withdrawal::decode(fields).map(PeerMessage::Withdrawn),
+            _ => ZabMessage::decode(frame).map(PeerMessage::Zab),
         }
     }
 }
@@ -68,7 +68,7 @@ impl Sequencer {
     pub(crate) fn on_frame(
         &mut self,
         peer: u16,
-        decoded: Result<LinkFrame<'_>, PeerDecodeError>,
+        decoded: Result<PeerMessage<'_>, PeerDecodeError>,
         state: &TreeView,
         now_ms: u64,
         wall_ms: i64,
@@ -78,9 +78,9 @@ impl Sequencer {
             Err(error) => return bad_peer(peer, &error),
         };
         match frame {
-            LinkFrame::Message(message) => {
-                if let PeerMessage::PreVote { .. }
-                | PeerMessage::PreVoteReply { granted: true, .. } = message
+            PeerMessage::Zab(message) => {
+                if let ZabMessage::PreVote { .. } | ZabMessage::PreVoteReply { granted: true, .. } =
+                    message
                 {
                     self.on_leaderless_peer(peer, now_ms);
                 }
@@ -94,15 +94,15 @@ impl Sequencer {
                 }
                 self.drain_zab_effects(now_ms);
             }
-            LinkFrame::ServerList(list) => self.cx.lists.on_announcement(peer, list),
-            LinkFrame::MemoryLimits(limits) => self.cx.memory.on_announcement(peer, limits),
-            LinkFrame::Digest(_) => return bad_peer(peer, &"a digest needs a pipeline"),
-            LinkFrame::LargeRequest => self.cx.zab.on_large_request(now_ms),
-            LinkFrame::LeaderPriority(priority) => self.cx.zab.on_priority(peer, priority),
-            LinkFrame::LeaseRequest(request) => self.on_lease_request(peer, request, now_ms),
-            LinkFrame::LeaseGrant(grant) => self.on_lease_grant(grant),
-            LinkFrame::Withdraw(request) => self.on_withdraw(peer, request),
-            LinkFrame::Withdrawn(confirmation) => self.on_withdrawn(peer, confirmation),
+            PeerMessage::ServerList(list) => self.cx.lists.on_announcement(peer, list),
+            PeerMessage::MemoryLimits(limits) => self.cx.memory.on_announcement(peer, limits),
+            PeerMessage::Digest(_) => return bad_peer(peer, &"a digest needs a pipeline"),
+            PeerMessage::LargeRequest => self.cx.zab.on_large_request(now_ms),
+            PeerMessage::LeaderPriority(priority) => self.cx.zab.on_priority(peer, priority),
+            PeerMessage::LeaseRequest(request) => self.on_lease_request(peer, request, now_ms),
+            PeerMessage::LeaseGrant(grant) => self.on_lease_grant(grant),
+            PeerMessage::Withdraw(request) => self.on_withdraw(peer, request),
+            PeerMessage::Withdrawn(confirmation) => self.on_withdrawn(peer, confirmation),
         }
         Some(())
     }
@@ -120,7 +120,7 @@ impl Sequencer {
     ) -> Option<()> {
         self.on_frame(
             peer,
-            LinkFrame::decode(fields, batch),
+            PeerMessage::decode(fields, batch),
             state,
             now_ms,
             wall_ms,
@@ -137,10 +137,10 @@ mod tests {
     fn frames_keep_their_kinds() {
         let decode = |kind: u8, fields: &[u8]| {
             let frame = [&[kind], fields].concat();
-            LinkFrame::decode(&frame, None).map(|frame| format!("{frame:?}"))
+            PeerMessage::decode(&frame, None).map(|frame| format!("{frame:?}"))
         };
         let frames: [(u8, &[u8], &str); 11] = [
-            (15, &[0; 4], "Message(Admitted"),
+            (15, &[0; 4], "Zab(Admitted"),
             (21, b"\x01server.1=a:1:2\0", "ServerList"),
             (29, &[0; 16], "MemoryLimits"),
             (30, &[0; 32], "Digest(Query"),

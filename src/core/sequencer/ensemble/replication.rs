@@ -13,7 +13,7 @@ use crate::sequencer::{Sequencer, SequencerEffect};
 use falconer_log::repair::MissingBatch;
 use falconer_log::snapshot::SnapshotPointer;
 use falconer_tree::TreeState;
-use falconer_zab::message::{ForwardResponseCode, PeerMessage};
+use falconer_zab::message::{ForwardResponseCode, ZabMessage};
 
 use falconer_wire::batch::Batch;
 use falconer_wire::mutant;
@@ -51,11 +51,11 @@ impl Sequencer {
     pub(crate) fn peer_message(
         &mut self,
         peer: u16,
-        message: &PeerMessage<'_>,
+        message: &ZabMessage<'_>,
         now: Now<'_>,
     ) -> Option<()> {
         match message {
-            PeerMessage::Forward {
+            ZabMessage::Forward {
                 boot,
                 shard,
                 submit: record,
@@ -96,7 +96,7 @@ impl Sequencer {
                         }));
                 }
             }
-            PeerMessage::Answer {
+            ZabMessage::Answer {
                 boot,
                 shard,
                 conn,
@@ -131,7 +131,7 @@ impl Sequencer {
                     .release_tentative(self.cx.zab.committed(), &mut self.cx.outbox);
                 self.release_held();
             }
-            PeerMessage::Touch {
+            ZabMessage::Touch {
                 round, sessions, ..
             } => {
                 let Some(Leader { deadlines, .. }) = self.leader.as_deref_mut() else {

@@ -15,7 +15,7 @@ use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, BatchBuilder};
 use falconer_wire::txn::{Change, Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
-use falconer_zab::message::PeerMessage;
+use falconer_zab::message::ZabMessage;
 use falconer_zab::peer::{
     HandshakeOutcome, PeerFrame, PeerHandshake, PeerHello, PeerSecretKey, SessionKeys, frame_around,
 };
@@ -243,7 +243,7 @@ fn batch(zxid: Zxid, bytes: usize) -> Arc<Batch> {
 }
 
 fn small(round: u64) -> EncodedPeerMessage {
-    EncodedPeerMessage::new(&PeerMessage::Append {
+    EncodedPeerMessage::new(&ZabMessage::Append {
         epoch: 1,
         committed: Zxid::ZERO,
         round,
@@ -389,7 +389,7 @@ fn batches_cross(
             batch(Zxid::new(1, round as u32), bytes),
         ));
         sent.push(small(round as u64));
-        sent.push(EncodedPeerMessage::new(&PeerMessage::SnapshotChunk {
+        sent.push(EncodedPeerMessage::new(&ZabMessage::SnapshotChunk {
             epoch: 1,
             zxid: Zxid(2),
             offset: 3,

@@ -46,7 +46,7 @@ pub enum SyncMode {
 /// One message between two servers. `epoch` is always the epoch of the leader (or candidate) that
 /// it belongs to.
 #[derive(PartialEq, Eq, Debug)]
-pub enum PeerMessage<'a> {
+pub enum ZabMessage<'a> {
     /// Asks whether the receiver would vote for the sender. Promises nothing.
     PreVote {
         round: u64,
@@ -199,11 +199,11 @@ impl EncodedPeerMessage {
         }
     }
 
-    pub fn new(message: &PeerMessage<'_>) -> EncodedPeerMessage {
+    pub fn new(message: &ZabMessage<'_>) -> EncodedPeerMessage {
         const FIELDS_BYTES: usize = 48;
         let mut head = Vec::with_capacity(
             FIELDS_BYTES
-                + if let PeerMessage::Forward { submit, .. } = message {
+                + if let ZabMessage::Forward { submit, .. } = message {
                     submit.len()
                 } else {
                     0
@@ -223,7 +223,7 @@ impl EncodedPeerMessage {
         round: u64,
         batch: Arc<Batch>,
     ) -> EncodedPeerMessage {
-        let mut outgoing = EncodedPeerMessage::new(&PeerMessage::Append {
+        let mut outgoing = EncodedPeerMessage::new(&ZabMessage::Append {
             epoch,
             committed,
             round,
@@ -241,7 +241,7 @@ impl EncodedPeerMessage {
         self.batch = Some(batch);
     }
 
-    /// Encodes a frame of a `kind` that no [`PeerMessage`] uses.
+    /// Encodes a frame of a `kind` that no [`ZabMessage`] uses.
     pub fn extension(kind: FrameKind, fields: &[&[u8]]) -> EncodedPeerMessage {
         let fields = fields.concat();
         EncodedPeerMessage {
@@ -259,7 +259,7 @@ impl EncodedPeerMessage {
 
     /// Encodes a repair response.
     pub(crate) fn lends(missing: MissingBatch, batch: Option<Arc<Batch>>) -> EncodedPeerMessage {
-        let mut outgoing = EncodedPeerMessage::new(&PeerMessage::RepairResponse(missing, None));
+        let mut outgoing = EncodedPeerMessage::new(&ZabMessage::RepairResponse(missing, None));
         if let Some(batch) = batch {
             outgoing.attach_batch(batch);
         }
@@ -422,7 +422,7 @@ impl<'a> PeerMessageReader<'a> {
     }
 }
 
-impl<'a> PeerMessage<'a> {
+impl<'a> ZabMessage<'a> {
     /// Appends the encoded frame to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
@@ -434,7 +434,7 @@ impl<'a> PeerMessage<'a> {
 
     fn encode_fields(&self, w: &mut PeerMessageWriter<'_>) {
         match self {
-            PeerMessage::PreVote {
+            ZabMessage::PreVote {
                 round,
                 last,
                 members,
@@ -446,7 +446,7 @@ impl<'a> PeerMessage<'a> {
                 w.zxid(*members);
                 w.u32(*ended);
             }
-            PeerMessage::PreVoteReply {
+            ZabMessage::PreVoteReply {
                 round,
                 granted,
                 member,
@@ -464,7 +464,7 @@ impl<'a> PeerMessage<'a> {
                 w.u32(*promised);
                 w.position(*last);
             }
-            PeerMessage::NewEpoch {
+            ZabMessage::NewEpoch {
                 epoch,
                 kind,
                 cluster,
@@ -485,7 +485,7 @@ impl<'a> PeerMessage<'a> {
                 w.position(*last);
                 w.zxid(*members);
             }
-            PeerMessage::AckEpoch {
+            ZabMessage::AckEpoch {
                 epoch,
                 attempt,
                 granted,
@@ -506,7 +506,7 @@ impl<'a> PeerMessage<'a> {
                     w.position(*p);
                 }
             }
-            PeerMessage::SyncStart {
+            ZabMessage::SyncStart {
                 epoch,
                 attempt,
                 sync,
@@ -516,11 +516,11 @@ impl<'a> PeerMessage<'a> {
                 w.u64(*attempt);
                 encode_sync(w, sync);
             }
-            PeerMessage::NeedSnapshot { epoch } => {
+            ZabMessage::NeedSnapshot { epoch } => {
                 w.kind(FrameKind::NeedSnapshot);
                 w.u32(*epoch);
             }
-            PeerMessage::SnapshotWanted {
+            ZabMessage::SnapshotWanted {
                 epoch,
                 zxid,
                 offset,
@@ -530,7 +530,7 @@ impl<'a> PeerMessage<'a> {
                 w.zxid(*zxid);
                 w.u64(*offset);
             }
-            PeerMessage::SnapshotChunk {
+            ZabMessage::SnapshotChunk {
                 epoch,
                 zxid,
                 offset,
@@ -542,7 +542,7 @@ impl<'a> PeerMessage<'a> {
                 w.u64(*offset);
                 w.0.extend_from_slice(bytes);
             }
-            PeerMessage::Append {
+            ZabMessage::Append {
                 epoch,
                 committed,
                 round,
@@ -554,7 +554,7 @@ impl<'a> PeerMessage<'a> {
                 w.u64(*round);
                 w.0.extend_from_slice(batch.as_ref().map_or(&[], RawBatch::bytes));
             }
-            PeerMessage::Ack {
+            ZabMessage::Ack {
                 epoch,
                 upto,
                 round,
@@ -566,7 +566,7 @@ impl<'a> PeerMessage<'a> {
                 w.u64(*round);
                 w.flag(*full);
             }
-            PeerMessage::Touch {
+            ZabMessage::Touch {
                 epoch,
                 round,
                 sessions,
@@ -579,7 +579,7 @@ impl<'a> PeerMessage<'a> {
                     w.u64(*id as u64);
                 }
             }
-            PeerMessage::Forward {
+            ZabMessage::Forward {
                 epoch,
                 boot,
                 shard,
@@ -591,7 +591,7 @@ impl<'a> PeerMessage<'a> {
                 w.u16(*shard);
                 w.0.extend_from_slice(submit);
             }
-            PeerMessage::Answer {
+            ZabMessage::Answer {
                 epoch,
                 boot,
                 shard,
@@ -615,15 +615,15 @@ impl<'a> PeerMessage<'a> {
                 w.u8(kind);
                 w.u32(value as u32);
             }
-            PeerMessage::StepDown { successor } => {
+            ZabMessage::StepDown { successor } => {
                 w.kind(FrameKind::StepDown);
                 w.u16(*successor);
             }
-            PeerMessage::Admitted { epoch } => {
+            ZabMessage::Admitted { epoch } => {
                 w.kind(FrameKind::Admitted);
                 w.u32(*epoch);
             }
-            PeerMessage::Watermarks { disks } => {
+            ZabMessage::Watermarks { disks } => {
                 w.kind(FrameKind::Watermarks);
                 w.u32(disks.len() as u32);
                 for AckWatermark {
@@ -637,12 +637,12 @@ impl<'a> PeerMessage<'a> {
                     w.zxid(*zxid);
                 }
             }
-            PeerMessage::RelayOffer { epoch, on } => {
+            ZabMessage::RelayOffer { epoch, on } => {
                 w.kind(FrameKind::RelayOffer);
                 w.u32(*epoch);
                 w.flag(*on);
             }
-            PeerMessage::RelayedBy {
+            ZabMessage::RelayedBy {
                 epoch,
                 source,
                 member,
@@ -654,11 +654,11 @@ impl<'a> PeerMessage<'a> {
                 w.flag(*member);
                 w.u128(*disk_id);
             }
-            PeerMessage::RepairRequest(missing) => {
+            ZabMessage::RepairRequest(missing) => {
                 w.kind(FrameKind::RepairRequest);
                 w.missing(*missing);
             }
-            PeerMessage::RepairResponse(missing, batch) => {
+            ZabMessage::RepairResponse(missing, batch) => {
                 w.kind(FrameKind::RepairResponse);
                 w.missing(*missing);
                 w.0.extend_from_slice(batch.as_ref().map_or(&[], RawBatch::bytes));
@@ -670,9 +670,9 @@ impl<'a> PeerMessage<'a> {
     /// epoch.
     pub(crate) fn epoch_claimed(&self) -> u32 {
         match self {
-            PeerMessage::PreVoteReply { promised, .. } => *promised,
-            PeerMessage::NewEpoch { epoch, .. } => *epoch,
-            PeerMessage::AckEpoch {
+            ZabMessage::PreVoteReply { promised, .. } => *promised,
+            ZabMessage::NewEpoch { epoch, .. } => *epoch,
+            ZabMessage::AckEpoch {
                 epoch, promised, ..
             } => *promised.max(epoch),
             _ => 0,
@@ -680,7 +680,7 @@ impl<'a> PeerMessage<'a> {
     }
 
     /// Decodes a frame without its length prefix.
-    pub fn decode(frame: &'a [u8]) -> Result<PeerMessage<'a>, PeerDecodeError> {
+    pub fn decode(frame: &'a [u8]) -> Result<ZabMessage<'a>, PeerDecodeError> {
         let mut r = PeerMessageReader(frame);
         let message = decode_fields(&mut r)?;
         if r.0.is_empty() {
@@ -694,21 +694,21 @@ impl<'a> PeerMessage<'a> {
     pub fn with_batch(
         fields: &'a [u8],
         batch: RawBatch,
-    ) -> Result<PeerMessage<'a>, PeerDecodeError> {
-        match PeerMessage::decode(fields)? {
-            PeerMessage::Append {
+    ) -> Result<ZabMessage<'a>, PeerDecodeError> {
+        match ZabMessage::decode(fields)? {
+            ZabMessage::Append {
                 epoch,
                 committed,
                 round,
                 batch: None,
-            } => Ok(PeerMessage::Append {
+            } => Ok(ZabMessage::Append {
                 epoch,
                 committed,
                 round,
                 batch: Some(batch),
             }),
-            PeerMessage::RepairResponse(missing, None) => {
-                Ok(PeerMessage::RepairResponse(missing, Some(batch)))
+            ZabMessage::RepairResponse(missing, None) => {
+                Ok(ZabMessage::RepairResponse(missing, Some(batch)))
             }
             _ => Err(PeerDecodeError::Shape),
         }
@@ -744,15 +744,15 @@ fn decode_sync(r: &mut PeerMessageReader<'_>) -> Result<SyncMode, PeerDecodeErro
     })
 }
 
-fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, PeerDecodeError> {
+fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<ZabMessage<'a>, PeerDecodeError> {
     Ok(match r.kind()? {
-        FrameKind::PreVote => PeerMessage::PreVote {
+        FrameKind::PreVote => ZabMessage::PreVote {
             round: r.u64()?,
             last: r.position()?,
             members: r.zxid()?,
             ended: r.u32()?,
         },
-        FrameKind::PreVoteReply => PeerMessage::PreVoteReply {
+        FrameKind::PreVoteReply => ZabMessage::PreVoteReply {
             round: r.u64()?,
             granted: r.flag()?,
             member: r.flag()?,
@@ -765,7 +765,7 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
             let epoch = r.u32()?;
             let (kind, version) = decode_epoch_kind(r)?;
             let cluster = r.u128()?;
-            PeerMessage::NewEpoch {
+            ZabMessage::NewEpoch {
                 epoch,
                 kind,
                 cluster,
@@ -774,7 +774,7 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
                 version,
             }
         }
-        FrameKind::AckEpoch => PeerMessage::AckEpoch {
+        FrameKind::AckEpoch => ZabMessage::AckEpoch {
             epoch: r.u32()?,
             attempt: r.u64()?,
             granted: r.flag()?,
@@ -783,25 +783,25 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
             promised: r.u32()?,
             table: decode_table(r)?,
         },
-        FrameKind::SyncStart => PeerMessage::SyncStart {
+        FrameKind::SyncStart => ZabMessage::SyncStart {
             epoch: r.u32()?,
             attempt: r.u64()?,
             sync: decode_sync(r)?,
         },
-        FrameKind::NeedSnapshot => PeerMessage::NeedSnapshot { epoch: r.u32()? },
-        FrameKind::SnapshotWanted => PeerMessage::SnapshotWanted {
+        FrameKind::NeedSnapshot => ZabMessage::NeedSnapshot { epoch: r.u32()? },
+        FrameKind::SnapshotWanted => ZabMessage::SnapshotWanted {
             epoch: r.u32()?,
             zxid: r.zxid()?,
             offset: r.u64()?,
         },
         FrameKind::SnapshotChunk => decode_chunk(r)?,
-        FrameKind::Append => PeerMessage::Append {
+        FrameKind::Append => ZabMessage::Append {
             epoch: r.u32()?,
             committed: r.zxid()?,
             round: r.u64()?,
             batch: r.batch(),
         },
-        FrameKind::Ack => PeerMessage::Ack {
+        FrameKind::Ack => ZabMessage::Ack {
             epoch: r.u32()?,
             upto: r.position()?,
             round: r.u64()?,
@@ -814,13 +814,13 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
             let sessions = (0..count)
                 .map(|_| Ok(r.u64()? as i64))
                 .collect::<Result<_, PeerDecodeError>>()?;
-            PeerMessage::Touch {
+            ZabMessage::Touch {
                 epoch,
                 round,
                 sessions,
             }
         }
-        FrameKind::Forward => PeerMessage::Forward {
+        FrameKind::Forward => ZabMessage::Forward {
             epoch: r.u32()?,
             boot: r.u32()?,
             shard: r.u16()?,
@@ -839,7 +839,7 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
                 (2, 0) => ForwardResponseCode::Synced,
                 _ => return Err(PeerDecodeError::Shape),
             };
-            PeerMessage::Answer {
+            ZabMessage::Answer {
                 epoch,
                 boot,
                 shard,
@@ -849,10 +849,10 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
                 code,
             }
         }
-        FrameKind::StepDown => PeerMessage::StepDown {
+        FrameKind::StepDown => ZabMessage::StepDown {
             successor: r.u16()?,
         },
-        FrameKind::Admitted => PeerMessage::Admitted { epoch: r.u32()? },
+        FrameKind::Admitted => ZabMessage::Admitted { epoch: r.u32()? },
         FrameKind::Watermarks => {
             let count = r.count(26)?;
             let disk = |_| {
@@ -862,24 +862,24 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
                     zxid: r.zxid()?,
                 })
             };
-            PeerMessage::Watermarks {
+            ZabMessage::Watermarks {
                 disks: (0..count)
                     .map(disk)
                     .collect::<Result<_, PeerDecodeError>>()?,
             }
         }
-        FrameKind::RelayOffer => PeerMessage::RelayOffer {
+        FrameKind::RelayOffer => ZabMessage::RelayOffer {
             epoch: r.u32()?,
             on: r.flag()?,
         },
-        FrameKind::RelayedBy => PeerMessage::RelayedBy {
+        FrameKind::RelayedBy => ZabMessage::RelayedBy {
             epoch: r.u32()?,
             source: r.u16()?,
             member: r.flag()?,
             disk_id: r.u128()?,
         },
-        FrameKind::RepairRequest => PeerMessage::RepairRequest(r.missing()?),
-        FrameKind::RepairResponse => PeerMessage::RepairResponse(r.missing()?, r.batch()),
+        FrameKind::RepairRequest => ZabMessage::RepairRequest(r.missing()?),
+        FrameKind::RepairResponse => ZabMessage::RepairResponse(r.missing()?, r.batch()),
         kind => return Err(PeerDecodeError::Kind(kind as u8)),
     })
 }
@@ -915,7 +915,7 @@ fn decode_table(r: &mut PeerMessageReader<'_>) -> Result<Vec<LogPosition>, PeerD
     }
 }
 
-fn decode_chunk<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, PeerDecodeError> {
+fn decode_chunk<'a>(r: &mut PeerMessageReader<'a>) -> Result<ZabMessage<'a>, PeerDecodeError> {
     let epoch = r.u32()?;
     let zxid = r.zxid()?;
     let offset = r.u64()?;
@@ -923,7 +923,7 @@ fn decode_chunk<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, Pe
     if bytes.is_empty() || bytes.len() > SNAPSHOT_CHUNK_BYTES {
         return Err(PeerDecodeError::Shape);
     }
-    Ok(PeerMessage::SnapshotChunk {
+    Ok(ZabMessage::SnapshotChunk {
         epoch,
         zxid,
         offset,

@@ -15,7 +15,7 @@ use falconer_wire::zxid::Zxid;
 use proptest::prelude::*;
 use std::sync::Arc;
 
-fn samples() -> Vec<PeerMessage<'static>> {
+fn samples() -> Vec<ZabMessage<'static>> {
     let p = |n: u32| LogPosition {
         zxid: Zxid::new(n, 7),
         chain: u128::from(n) << 90 | 5,
@@ -27,13 +27,13 @@ fn samples() -> Vec<PeerMessage<'static>> {
     };
     let refused = ForwardResponseCode::Refused(Code::SYSTEM_ERROR);
     vec![
-        PeerMessage::PreVote {
+        ZabMessage::PreVote {
             round: 9,
             last: p(1),
             members: Zxid::begin(256),
             ended: 4,
         },
-        PeerMessage::PreVoteReply {
+        ZabMessage::PreVoteReply {
             round: 9,
             granted: true,
             member: false,
@@ -42,7 +42,7 @@ fn samples() -> Vec<PeerMessage<'static>> {
             promised: 4,
             last: p(2),
         },
-        PeerMessage::NewEpoch {
+        ZabMessage::NewEpoch {
             epoch: 5,
             kind: EpochKind::Bootstrap,
             cluster: 1 << 100,
@@ -50,7 +50,7 @@ fn samples() -> Vec<PeerMessage<'static>> {
             members: Zxid(7),
             version: 1,
         },
-        PeerMessage::NewEpoch {
+        ZabMessage::NewEpoch {
             epoch: 5,
             kind: EpochKind::Vote,
             cluster: 1 << 100,
@@ -58,7 +58,7 @@ fn samples() -> Vec<PeerMessage<'static>> {
             members: Zxid(7),
             version: 2,
         },
-        PeerMessage::AckEpoch {
+        ZabMessage::AckEpoch {
             epoch: 5,
             attempt: 6,
             granted: true,
@@ -67,63 +67,63 @@ fn samples() -> Vec<PeerMessage<'static>> {
             promised: 5,
             table: vec![p(1), p(2)],
         },
-        PeerMessage::SyncStart {
+        ZabMessage::SyncStart {
             epoch: 5,
             attempt: 6,
             sync: SyncMode::Diff,
         },
-        PeerMessage::SyncStart {
+        ZabMessage::SyncStart {
             epoch: 5,
             attempt: 6,
             sync: SyncMode::Trunc(p(1)),
         },
-        PeerMessage::SyncStart {
+        ZabMessage::SyncStart {
             epoch: 5,
             attempt: 6,
             sync: SyncMode::Snap(pointer),
         },
-        PeerMessage::NeedSnapshot { epoch: 5 },
-        PeerMessage::SnapshotWanted {
+        ZabMessage::NeedSnapshot { epoch: 5 },
+        ZabMessage::SnapshotWanted {
             epoch: 5,
             zxid: Zxid(8),
             offset: 9,
         },
-        PeerMessage::SnapshotChunk {
+        ZabMessage::SnapshotChunk {
             epoch: 5,
             zxid: Zxid(8),
             offset: 9,
             bytes: b"some",
         },
-        PeerMessage::Append {
+        ZabMessage::Append {
             epoch: 5,
             committed: Zxid(3),
             round: 4,
             batch: None,
         },
-        PeerMessage::Append {
+        ZabMessage::Append {
             epoch: 5,
             committed: Zxid(3),
             round: 4,
             batch: Some(RawBatch::copy_of(b"not a batch")),
         },
-        PeerMessage::Ack {
+        ZabMessage::Ack {
             epoch: 5,
             upto: p(4),
             round: 4,
             full: true,
         },
-        PeerMessage::Touch {
+        ZabMessage::Touch {
             epoch: 5,
             round: 4,
             sessions: vec![-1, 1 << 57],
         },
-        PeerMessage::Forward {
+        ZabMessage::Forward {
             epoch: 5,
             boot: 2,
             shard: 1,
             submit: b"raw",
         },
-        PeerMessage::Answer {
+        ZabMessage::Answer {
             epoch: 5,
             boot: 9,
             shard: 1,
@@ -132,9 +132,9 @@ fn samples() -> Vec<PeerMessage<'static>> {
             after: Zxid(4),
             code: refused,
         },
-        PeerMessage::StepDown { successor: 3 },
-        PeerMessage::Admitted { epoch: 5 },
-        PeerMessage::Watermarks {
+        ZabMessage::StepDown { successor: 3 },
+        ZabMessage::Admitted { epoch: 5 },
+        ZabMessage::Watermarks {
             disks: vec![
                 AckWatermark {
                     server: 3,
@@ -148,18 +148,18 @@ fn samples() -> Vec<PeerMessage<'static>> {
                 },
             ],
         },
-        PeerMessage::RepairRequest(MissingBatch {
+        ZabMessage::RepairRequest(MissingBatch {
             before: Zxid(8),
             chain: 1 << 90,
         }),
-        PeerMessage::RepairResponse(
+        ZabMessage::RepairResponse(
             MissingBatch {
                 before: Zxid(8),
                 chain: 1 << 90,
             },
             None,
         ),
-        PeerMessage::RepairResponse(
+        ZabMessage::RepairResponse(
             MissingBatch {
                 before: Zxid(8),
                 chain: 1 << 90,
@@ -175,7 +175,7 @@ fn messages_round_trip() {
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
         assert_eq!(frame_len(&bytes), Ok(Some(bytes.len())));
-        assert_eq!(PeerMessage::decode(&bytes[4..]), Ok(message));
+        assert_eq!(ZabMessage::decode(&bytes[4..]), Ok(message));
     }
 }
 
@@ -186,21 +186,21 @@ fn short_and_long_frames_are_refused() {
         message.encode(&mut bytes);
         let open_ended = matches!(
             message,
-            PeerMessage::SnapshotChunk { .. }
-                | PeerMessage::Append { .. }
-                | PeerMessage::Forward { .. }
-                | PeerMessage::RepairResponse(..)
+            ZabMessage::SnapshotChunk { .. }
+                | ZabMessage::Append { .. }
+                | ZabMessage::Forward { .. }
+                | ZabMessage::RepairResponse(..)
         );
         for len in 4..bytes.len() - if open_ended { 11 } else { 0 } {
             assert!(
-                PeerMessage::decode(&bytes[4..len]).is_err(),
+                ZabMessage::decode(&bytes[4..len]).is_err(),
                 "{message:?} truncated to {len} bytes"
             );
             assert_eq!(frame_len(&bytes[..len]), Ok(None));
         }
         bytes.push(0);
         assert!(
-            open_ended || PeerMessage::decode(&bytes[4..]).is_err(),
+            open_ended || ZabMessage::decode(&bytes[4..]).is_err(),
             "{message:?} with a trailing byte"
         );
     }
@@ -216,37 +216,37 @@ fn wrong_counts_and_lengths_are_rejected() {
     let mut touch = vec![11];
     touch.extend_from_slice(&[0; 12]);
     touch.extend_from_slice(&u32::MAX.to_le_bytes());
-    assert_eq!(PeerMessage::decode(&touch), Err(PeerDecodeError::Shape));
-    assert_eq!(PeerMessage::decode(&[99]), Err(PeerDecodeError::Kind(99)));
+    assert_eq!(ZabMessage::decode(&touch), Err(PeerDecodeError::Shape));
+    assert_eq!(ZabMessage::decode(&[99]), Err(PeerDecodeError::Kind(99)));
 }
 
 #[test]
 fn an_append_decodes_with_its_batch_in_a_separate_buffer() {
     let mut bytes = Vec::new();
-    PeerMessage::Append {
+    ZabMessage::Append {
         epoch: 5,
         committed: Zxid(3),
         round: 4,
         batch: None,
     }
     .encode(&mut bytes);
-    let whole = PeerMessage::Append {
+    let whole = ZabMessage::Append {
         epoch: 5,
         committed: Zxid(3),
         round: 4,
         batch: Some(RawBatch::copy_of(b"not a batch")),
     };
     assert_eq!(
-        PeerMessage::with_batch(&bytes[4..], RawBatch::copy_of(b"not a batch")),
+        ZabMessage::with_batch(&bytes[4..], RawBatch::copy_of(b"not a batch")),
         Ok(whole)
     );
     bytes.extend_from_slice(b"twice");
     assert_eq!(
-        PeerMessage::with_batch(&bytes[4..], RawBatch::copy_of(b"not a batch")),
+        ZabMessage::with_batch(&bytes[4..], RawBatch::copy_of(b"not a batch")),
         Err(PeerDecodeError::Shape)
     );
     assert_eq!(
-        PeerMessage::with_batch(&[14], RawBatch::copy_of(b"not a batch")),
+        ZabMessage::with_batch(&[14], RawBatch::copy_of(b"not a batch")),
         Err(PeerDecodeError::Shape)
     );
 }
@@ -265,7 +265,7 @@ fn an_append_with_a_shared_batch_encodes_to_the_same_bytes() {
     let batch = Arc::new(builder.close(7, Zxid::ZERO, 0, AlignedBuf::with_capacity(4096)));
     let outgoing = EncodedPeerMessage::append(5, Zxid(3), 4, batch.clone());
     let mut bytes = Vec::new();
-    PeerMessage::Append {
+    ZabMessage::Append {
         epoch: 5,
         committed: Zxid(3),
         round: 4,
@@ -321,7 +321,7 @@ fn draw() -> impl Strategy<Value = MessageFields> {
 }
 
 impl MessageFields {
-    fn message(&self) -> PeerMessage<'_> {
+    fn message(&self) -> ZabMessage<'_> {
         let MessageFields {
             flags: [granted, member],
             numbers: [a, b, c, d],
@@ -336,13 +336,13 @@ impl MessageFields {
             chain,
         };
         match self.kind {
-            1 => PeerMessage::PreVote {
+            1 => ZabMessage::PreVote {
                 round: a,
                 last: position,
                 members: zxid,
                 ended: c as u32,
             },
-            2 => PeerMessage::PreVoteReply {
+            2 => ZabMessage::PreVoteReply {
                 round: a,
                 granted,
                 member,
@@ -358,7 +358,7 @@ impl MessageFields {
                     EpochKind::Established,
                     EpochKind::Found,
                 ][usize::from(self.choice % 4)];
-                PeerMessage::NewEpoch {
+                ZabMessage::NewEpoch {
                     epoch,
                     kind,
                     cluster,
@@ -367,7 +367,7 @@ impl MessageFields {
                     version: 1 + c as u16 % 64,
                 }
             }
-            4 => PeerMessage::AckEpoch {
+            4 => ZabMessage::AckEpoch {
                 epoch,
                 attempt: c,
                 granted,
@@ -387,37 +387,37 @@ impl MessageFields {
                     SyncMode::Trunc(position),
                     SyncMode::Snap(pointer),
                 ][usize::from(self.choice % 3)];
-                PeerMessage::SyncStart {
+                ZabMessage::SyncStart {
                     epoch,
                     attempt: d,
                     sync,
                 }
             }
-            6 => PeerMessage::NeedSnapshot { epoch },
-            7 => PeerMessage::SnapshotWanted {
+            6 => ZabMessage::NeedSnapshot { epoch },
+            7 => ZabMessage::SnapshotWanted {
                 epoch,
                 zxid,
                 offset: c,
             },
-            8 => PeerMessage::SnapshotChunk {
+            8 => ZabMessage::SnapshotChunk {
                 epoch,
                 zxid,
                 offset: c,
                 bytes,
             },
-            9 => PeerMessage::Append {
+            9 => ZabMessage::Append {
                 epoch,
                 committed: zxid,
                 round: c,
                 batch: granted.then(|| RawBatch::copy_of(bytes)),
             },
-            10 => PeerMessage::Ack {
+            10 => ZabMessage::Ack {
                 epoch,
                 upto: position,
                 round: c,
                 full: granted,
             },
-            11 => PeerMessage::Touch {
+            11 => ZabMessage::Touch {
                 epoch,
                 round: c,
                 sessions: bytes
@@ -425,7 +425,7 @@ impl MessageFields {
                     .map(|byte| i64::from(*byte) - (d as i64 >> 1))
                     .collect(),
             },
-            12 => PeerMessage::Forward {
+            12 => ZabMessage::Forward {
                 epoch,
                 boot: b as u32,
                 shard: c as u16,
@@ -439,7 +439,7 @@ impl MessageFields {
                 ][usize::from(self.choice % 3)];
                 let conn = chain as u64;
                 let after = Zxid(cluster as u64);
-                PeerMessage::Answer {
+                ZabMessage::Answer {
                     epoch,
                     boot: b as u32,
                     shard: c as u16,
@@ -449,11 +449,11 @@ impl MessageFields {
                     code,
                 }
             }
-            14 => PeerMessage::StepDown {
+            14 => ZabMessage::StepDown {
                 successor: a as u16,
             },
-            15 => PeerMessage::Admitted { epoch },
-            16 => PeerMessage::Watermarks {
+            15 => ZabMessage::Admitted { epoch },
+            16 => ZabMessage::Watermarks {
                 disks: bytes
                     .iter()
                     .map(|byte| AckWatermark {
@@ -463,11 +463,11 @@ impl MessageFields {
                     })
                     .collect(),
             },
-            17 => PeerMessage::RepairRequest(MissingBatch {
+            17 => ZabMessage::RepairRequest(MissingBatch {
                 before: zxid,
                 chain,
             }),
-            18 => PeerMessage::RepairResponse(
+            18 => ZabMessage::RepairResponse(
                 MissingBatch {
                     before: zxid,
                     chain,
@@ -535,7 +535,7 @@ impl WireCorruption {
 
 /// Asserts that `fields` is rejected or is the canonical encoding of the decoded message.
 fn refused_or_canonical(fields: &[u8]) {
-    if let Ok(message) = PeerMessage::decode(fields) {
+    if let Ok(message) = ZabMessage::decode(fields) {
         let mut again = Vec::new();
         message.encode(&mut again);
         assert_eq!(&again[4..], fields, "{message:?}");
@@ -549,7 +549,7 @@ proptest! {
     fn arbitrary_messages_round_trip(draw in draw()) {
         let frame = draw.frame();
         prop_assert_eq!(frame_len(&frame), Ok(Some(frame.len())));
-        prop_assert_eq!(PeerMessage::decode(&frame[4..]), Ok(draw.message()));
+        prop_assert_eq!(ZabMessage::decode(&frame[4..]), Ok(draw.message()));
         prop_assert_eq!(frame[4], draw.kind);
     }
 
@@ -588,14 +588,14 @@ proptest! {
 fn empty_and_oversized_snapshot_chunks_are_rejected() {
     let chunk = |bytes: &[u8]| {
         let mut frame = Vec::new();
-        PeerMessage::SnapshotChunk {
+        ZabMessage::SnapshotChunk {
             epoch: 1,
             zxid: Zxid(2),
             offset: 3,
             bytes,
         }
         .encode(&mut frame);
-        PeerMessage::decode(&frame[4..]).map(|_| ())
+        ZabMessage::decode(&frame[4..]).map(|_| ())
     };
     assert_eq!(chunk(&vec![1; SNAPSHOT_CHUNK_BYTES]), Ok(()));
     assert_eq!(
