@@ -3,7 +3,8 @@
 //! round trip.
 #![no_main]
 
-use falconer_zab::message::ZabMessage;
+use falconer_core::sequencer::PeerMessage;
+use falconer_zab::message::Encode;
 use falconer_zab::peer::{
     FrameReceiver, PeerFrame, PeerHandshake, PeerHello, PeerSecretKey, SessionKeys, frame_around,
 };
@@ -100,13 +101,14 @@ fuzz_target!(|data: &[u8]| {
             fields == sent_fields
                 && batch.as_ref().map_or(&[][..], |batch| batch.bytes()) == sent_batch
         );
-        let message = match batch {
-            Some(batch) => ZabMessage::with_batch(&fields, batch),
-            None => ZabMessage::decode(&fields),
+        let Ok(message) = PeerMessage::decode(&fields, batch) else {
+            continue;
         };
-        let Ok(message) = message else { continue };
         let mut again = Vec::new();
         message.encode(&mut again);
-        assert_eq!(ZabMessage::decode(&again[4..]).as_ref(), Ok(&message));
+        assert_eq!(
+            PeerMessage::decode(&again[4..], None).as_ref(),
+            Ok(&message)
+        );
     }
 });

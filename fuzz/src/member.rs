@@ -25,7 +25,7 @@ use falconer_wire::record::ConnectRequest;
 use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
 use falconer_wire::txn::{Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
-use falconer_zab::message::{SyncMode, ZabMessage, frame_len};
+use falconer_zab::message::{Decode, Encode, SyncMode, ZabMessage, frame_len};
 use falconer_zab::quorum::Ensemble;
 use falconer_zab::{RoleStatus, ZabConfig, ZabEffect, ZabStartState};
 use std::collections::VecDeque;

@@ -2,6 +2,7 @@
 //! and occasionally malformed bytes. It never claims a newer membership, which correct servers
 //! would have to trust.
 
+use falconer_core::sequencer::{ForwardResponseCode, PeerMessage, SequencerMessage};
 use falconer_log::snapshot::SnapshotPointer;
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{BatchBuilder, LogPosition};
@@ -9,7 +10,7 @@ use falconer_wire::code::Code;
 use falconer_wire::raw_batch::RawBatch;
 use falconer_wire::txn::{AclRef, Change, Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
-use falconer_zab::message::{EpochKind, ForwardResponseCode, SyncMode, ZabMessage};
+use falconer_zab::message::{Encode, EpochKind, SyncMode, ZabMessage};
 use falconer_zab::watermarks::AckWatermark;
 
 /// Real protocol state, which makes the generated messages plausible.
@@ -308,12 +309,12 @@ impl FaultyPeer<'_, '_> {
         )
     }
 
-    fn message(&mut self) -> ZabMessage<'static> {
+    fn message(&mut self) -> PeerMessage<'static> {
         let epoch = self.epoch();
         let cluster = self.known.cluster ^ u128::from(self.one_in(10));
         let member = !self.one_in(4);
         let granted = !self.one_in(3);
-        match self.below(19) {
+        let message = match self.below(19) {
             0 => ZabMessage::PreVote {
                 round: self.number(),
                 last: self.position(),
@@ -403,11 +404,13 @@ impl FaultyPeer<'_, '_> {
                 round: self.number(),
                 full: self.one_in(4),
             },
-            15 => ZabMessage::Touch {
-                epoch,
-                round: self.number(),
-                sessions: vec![0, i64::MIN, 1 << 56 | 1],
-            },
+            15 => {
+                return PeerMessage::Sequencer(SequencerMessage::Touch {
+                    epoch,
+                    round: self.number(),
+                    sessions: vec![0, i64::MIN, 1 << 56 | 1],
+                });
+            }
             16 => {
                 let Origin {
                     conn,
@@ -421,7 +424,7 @@ impl FaultyPeer<'_, '_> {
                     ForwardResponseCode::Drop,
                     ForwardResponseCode::Synced,
                 ][self.below(3)];
-                ZabMessage::Answer {
+                return PeerMessage::Sequencer(SequencerMessage::Answer {
                     epoch,
                     boot,
                     shard,
@@ -429,7 +432,7 @@ impl FaultyPeer<'_, '_> {
                     sequence,
                     after: self.position().zxid,
                     code,
-                }
+                });
             }
             17 if self.one_in(2) => ZabMessage::Watermarks {
                 disks: vec![AckWatermark {
@@ -450,13 +453,16 @@ impl FaultyPeer<'_, '_> {
                 successor: self.below(4) as u16,
             },
             // A malformed request.
-            _ => ZabMessage::Forward {
-                epoch,
-                boot: 1,
-                shard: u16::MAX,
-                submit: &[1; 50][..self.below(50)],
-            },
-        }
+            _ => {
+                return PeerMessage::Sequencer(SequencerMessage::Forward {
+                    epoch,
+                    boot: 1,
+                    shard: u16::MAX,
+                    submit: &[1; 50][..self.below(50)],
+                });
+            }
+        };
+        PeerMessage::Zab(message)
     }
 }
 
@@ -482,7 +488,8 @@ mod tests {
             .map(|_| invent(&known, &mut |n| rng.below(n)))
             .collect();
         let whole = |frame: &&Vec<u8>| {
-            frame_len(frame) == Ok(Some(frame.len())) && ZabMessage::decode(&frame[4..]).is_ok()
+            frame_len(frame) == Ok(Some(frame.len()))
+                && PeerMessage::decode(&frame[4..], None).is_ok()
         };
         assert!(frames.iter().filter(whole).count() > 1500);
     }

@@ -3,7 +3,7 @@
 
 use falconer_core::pipeline::PeerEvent;
 use falconer_wire::zxid::Zxid;
-use falconer_zab::message::{ZabMessage, frame_len};
+use falconer_zab::message::{Decode, ZabMessage, frame_len};
 use falconer_zab::peer::{IdHolders, PeerFrame, Reassembly};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -4,7 +4,7 @@
 //! packet by packet.
 
 use falconer_wire::random::SimRng;
-use falconer_zab::message::{EncodedPeerMessage, ZabMessage};
+use falconer_zab::message::{Decode, EncodedPeerMessage, ZabMessage};
 use falconer_zab::peer::SendQueue;
 use std::collections::{BTreeMap, VecDeque};
 

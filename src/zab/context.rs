@@ -168,6 +168,12 @@ impl ZabContext {
 
     // ---- links
 
+    /// Whether this server is stopping, or has a conflicting history and must keep its log for the
+    /// operator (B3).
+    pub(super) fn ignores_peers(&self) -> bool {
+        self.has_left || self.conflict.is_some()
+    }
+
     /// Disconnects `peer` after a protocol error, and avoids it as a relay for a while.
     pub(super) fn disconnect(&mut self, peer: u16, why: &'static str) {
         self.avoid_relay(peer);

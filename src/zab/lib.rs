@@ -42,13 +42,12 @@ use falconer_log::snapshot::SnapshotPointer;
 use falconer_log::{AckWatermark, EpochPromise};
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::mutant;
-use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
 pub use follower::HistoryConflict;
 pub use leader::TransferOutcome;
 pub use leader::priority;
 use leader::priority::PriorityAnnouncement;
-use protocol::message::{EncodedPeerMessage, ForwardResponseCode, ZabMessage};
+use protocol::message::{Encode, EncodedPeerMessage, ZabMessage};
 pub use protocol::{frame_kind, message};
 pub use replication::learners::LearnerStats;
 use replication::repair::LogRepair;
@@ -282,24 +281,26 @@ impl Zab {
         }
     }
 
-    /// Handles a message from `peer`. Returns it if it is for the sequencer: a valid forwarded
-    /// request, or a response or session touch of the right epoch.
-    pub fn receive<'a>(
-        &mut self,
-        peer: u16,
-        message: ZabMessage<'a>,
-        now_ms: u64,
-    ) -> Option<ZabMessage<'a>> {
+    /// Handles a message from `peer`.
+    pub fn receive(&mut self, peer: u16, message: ZabMessage<'_>, now_ms: u64) {
+        match message {
+            // Announcements hold in every state, and say nothing about the sender's role.
+            ZabMessage::LargeRequest => return self.cx.timeouts.expect_pauses(now_ms),
+            ZabMessage::LeaderPriority(announcement) => {
+                return self.on_priority(peer, announcement);
+            }
+            _ => {}
+        }
+
         let role = &mut self.role;
         let cx = self.cx.at(now_ms);
 
-        // A server with a conflicting history must keep its log for the operator (B3).
-        if cx.has_left || cx.conflict.is_some() {
-            return None;
+        if cx.ignores_peers() {
+            return;
         }
         if !cx.is_plausible_epoch(message.epoch_claimed()) {
             cx.disconnect(peer, "peer claims an implausibly high epoch");
-            return None;
+            return;
         }
 
         cx.note_reported_log(peer, &message);
@@ -401,31 +402,13 @@ impl Zab {
                         .is_some_and(|follower| follower.is_dispensable()),
                 );
             }
-            // Its heartbeat round has a meaning only in its own epoch.
-            ZabMessage::Touch { epoch, .. } => {
-                return role
-                    .leader()
-                    .is_some_and(|leader| leader.epoch == epoch)
-                    .then_some(message);
-            }
-            // The sender resubmits what an earlier leadership did not commit, so a late copy would
-            // execute twice.
-            ZabMessage::Forward { epoch, .. } => {
-                return role.has_led_since(epoch).then_some(message);
-            }
-            ZabMessage::Answer { .. } => return role.follows(peer).then_some(message),
             message => role.on_message(cx, peer, message),
         }
-        None
     }
 
     /// Makes every server allow for the pauses that a large request causes.
     pub fn announce_large_request(&mut self, now_ms: u64) {
         self.cx.announce_large_request(now_ms);
-    }
-
-    pub fn on_large_request(&mut self, now_ms: u64) {
-        self.cx.timeouts.expect_pauses(now_ms);
     }
 
     // ---- the log
@@ -633,7 +616,7 @@ impl Zab {
             })
     }
 
-    pub fn on_priority(&mut self, peer: u16, announcement: PriorityAnnouncement) {
+    fn on_priority(&mut self, peer: u16, announcement: PriorityAnnouncement) {
         let asks_to_lead = announcement.asks_to_lead;
         let were_used = self.cx.priorities.are_used();
         self.cx.priorities.on_announcement(peer, announcement);
@@ -717,63 +700,53 @@ impl Zab {
 
     // ---- the sequencer's messages
 
-    /// Forwards a request to the leader.
-    pub fn forward(&mut self, boot: u32, shard: u16, submit: &[u8]) {
-        let follower = self.role.follower().expect("only a follower forwards");
-        self.cx.outbox.send(
-            follower.leader,
-            &ZabMessage::Forward {
-                epoch: follower.epoch,
-                boot,
-                shard,
-                submit,
-            },
-        );
+    /// Returns the epoch in which this server follows a leader.
+    pub fn followed_epoch(&self) -> Option<u32> {
+        self.role.follower().map(|follower| follower.epoch)
     }
 
-    /// Builds the response to a forwarded request, also during an epoch renewal, because followers
-    /// do not retry. Send it before any queued effects, which may announce a commit that must
-    /// follow it.
-    pub fn answer(
-        &self,
-        origin: &Origin,
-        after: Zxid,
-        code: ForwardResponseCode,
-    ) -> Option<EncodedPeerMessage> {
-        let Origin {
-            conn,
-            sequence,
-            boot,
-            server,
-            shard,
-        } = *origin;
-        let message = ZabMessage::Answer {
-            epoch: self.role.led_epoch()?,
-            boot,
-            shard,
-            conn,
-            sequence,
-            after,
-            code,
-        };
-        self.cx
-            .outbox
-            .is_up(server)
-            .then(|| EncodedPeerMessage::new(&message))
+    /// Sends `message` to the leader, after the effects that are already queued.
+    pub fn send_to_leader(&mut self, message: &impl Encode) {
+        let follower = self.role.follower().expect("only a follower has a leader");
+        self.cx.outbox.send(follower.leader, message);
     }
 
-    /// Reports active sessions to the leader, and that all sockets were drained after heartbeat
-    /// `round`.
-    pub fn touch(&mut self, round: u64, sessions: Vec<i64>) {
-        if let Some(follower) = self.role.follower() {
-            self.cx.outbox.send(
-                follower.leader,
-                &ZabMessage::Touch {
-                    epoch: follower.epoch,
-                    round,
-                    sessions,
-                },
-            );
+    /// Returns the epoch in which this leader answers a request of `peer`, if that is connected. It
+    /// answers during an epoch renewal too, because followers do not retry.
+    pub fn answering_epoch(&self, peer: u16) -> Option<u32> {
+        self.role.led_epoch().filter(|_| self.cx.outbox.is_up(peer))
+    }
+
+    /// Notes a request that `peer` forwarded in `epoch`, and returns whether to execute it. The
+    /// sender resubmits what an earlier leadership did not commit, so a late copy would execute
+    /// twice.
+    pub fn accept_forward(&mut self, peer: u16, epoch: u32, now_ms: u64) -> bool {
+        self.accept_from(peer, now_ms) && self.role.has_led_since(epoch)
+    }
+
+    /// Notes a response to a forwarded request, and returns whether it is from the leader.
+    pub fn accept_answer(&mut self, peer: u16, now_ms: u64) -> bool {
+        self.accept_from(peer, now_ms) && self.role.follows(peer)
+    }
+
+    /// Notes a report of active sessions, and returns whether it is for this leader. Its heartbeat
+    /// round has a meaning only in its own epoch.
+    pub fn accept_touch(&mut self, peer: u16, epoch: u32, now_ms: u64) -> bool {
+        self.accept_from(peer, now_ms)
+            && self
+                .role
+                .leader()
+                .is_some_and(|leader| leader.epoch == epoch)
+    }
+
+    /// Takes a message of the sequencer as a sign of life. Returns false if this server ignores its
+    /// peers.
+    fn accept_from(&mut self, peer: u16, now_ms: u64) -> bool {
+        let cx = self.cx.at(now_ms);
+        if cx.ignores_peers() {
+            return false;
         }
+        self.role.on_sign_of_life(cx, peer);
+        true
     }
 }

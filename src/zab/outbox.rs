@@ -2,7 +2,7 @@
 //! for a connected peer.
 
 use super::ZabEffect;
-use super::protocol::message::{EncodedPeerMessage, ZabMessage};
+use super::protocol::message::{Encode, EncodedPeerMessage, ZabMessage};
 use std::collections::{BTreeMap, VecDeque};
 
 #[derive(Default)]
@@ -59,7 +59,7 @@ impl Outbox {
         self.peers.get(&peer).copied().unwrap_or(0)
     }
 
-    pub(super) fn send(&mut self, peer: u16, message: &ZabMessage<'_>) {
+    pub(super) fn send(&mut self, peer: u16, message: &impl Encode) {
         if self.is_up(peer) {
             self.push(ZabEffect::Send {
                 peer,

@@ -207,6 +207,14 @@ impl ZabRole {
         }
     }
 
+    pub(super) fn on_sign_of_life(&mut self, cx: &mut ZabContext, peer: u16) {
+        match self {
+            ZabRole::Leader(leader) => leader.on_sign_of_life(cx, peer),
+            ZabRole::Follower(follower) => follower.on_sign_of_life(cx, peer),
+            ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Repairing(_) => {}
+        }
+    }
+
     /// Passes a message to the current role. A role ignores messages that are meant for another
     /// one.
     pub(super) fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: ZabMessage<'_>) {

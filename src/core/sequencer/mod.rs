@@ -23,6 +23,7 @@ mod session;
 pub use config::{ReapConfig, SequencerConfig, SequencerQueueLimits};
 pub use ensemble::frames::PeerMessage;
 pub use ensemble::members::MembersConfig;
+pub use ensemble::message::{ForwardResponseCode, SequencerMessage};
 pub use session::deadlines;
 pub use session::local::LocalSessionConfig;
 

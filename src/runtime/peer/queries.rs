@@ -12,11 +12,11 @@
 use super::fingerprints::SecretFingerprints;
 use falconer_wire::limits::PEER_FRAME_BYTES_MAX;
 use falconer_zab::frame_kind::FrameKind;
-use falconer_zab::message::EncodedPeerMessage;
+use falconer_zab::message::{Encode, EncodedPeerMessage, FieldWriter};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, mpsc};
+use std::sync::mpsc;
 use std::time::Duration;
 
 const REQUEST: u8 = FrameKind::StatusQuery as u8;
@@ -112,7 +112,7 @@ impl LinkQueries {
             self.sent.pop_front();
         }
         self.sent.push_back((id, to.clone()));
-        Some(encode(REQUEST, id, command))
+        Some(encode(FrameKind::StatusQuery, id, command))
     }
 
     /// Returns the notice that a second process with the peer's id is at `address`.
@@ -121,13 +121,23 @@ impl LinkQueries {
             IpAddr::V4(address) => address.to_ipv6_mapped(),
             IpAddr::V6(address) => address,
         };
-        encode(REQUEST, 0, &[&DUPLICATE[..], &address.octets()].concat())
+        encode(
+            FrameKind::StatusQuery,
+            0,
+            &[&DUPLICATE[..], &address.octets()].concat(),
+        )
     }
 
     /// Returns the notice of this server's secrets, unless the peer already has it.
     pub(crate) fn secrets_notice(&mut self, own: SecretFingerprints) -> Option<EncodedPeerMessage> {
         let has_changed = self.own_secrets.replace(own) != Some(own);
-        has_changed.then(|| encode(REQUEST, 0, &[SECRETS, own.as_bytes()].concat()))
+        has_changed.then(|| {
+            encode(
+                FrameKind::StatusQuery,
+                0,
+                &[SECRETS, own.as_bytes()].concat(),
+            )
+        })
     }
 
     pub(crate) fn has_other_secret(&self) -> bool {
@@ -151,7 +161,7 @@ impl LinkQueries {
     pub(crate) fn respond(&mut self, id: u64, text: &str) -> Option<EncodedPeerMessage> {
         self.received = self.received.checked_sub(1)?;
         Some(encode(
-            RESPONSE,
+            FrameKind::StatusResponse,
             id,
             if HEADER_BYTES + text.len() <= PEER_FRAME_BYTES_MAX {
                 text
@@ -197,17 +207,41 @@ impl LinkQueries {
     }
 }
 
-fn encode(kind: u8, id: u64, body: &[u8]) -> EncodedPeerMessage {
-    let length = ((HEADER_BYTES + body.len()) as u32).to_le_bytes();
-    EncodedPeerMessage {
-        head: Arc::new([&length[..], &[kind], &id.to_le_bytes(), body].concat()),
-        batch: None,
+/// A query or its response.
+struct QueryFrame<'a> {
+    kind: FrameKind,
+    id: u64,
+    body: &'a [u8],
+}
+
+impl Encode for QueryFrame<'_> {
+    fn write(&self, w: &mut FieldWriter<'_>) {
+        w.kind(self.kind);
+        w.u64(self.id);
+        w.rest(self.body);
     }
+
+    fn payload_bytes(&self) -> usize {
+        self.body.len()
+    }
+}
+
+fn encode(kind: FrameKind, id: u64, body: &[u8]) -> EncodedPeerMessage {
+    EncodedPeerMessage::new(&QueryFrame { kind, id, body })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Servers of other releases are peers.
+    #[test]
+    fn queries_keep_their_bytes() {
+        let query = encode(FrameKind::StatusQuery, 7, b"stts");
+        assert_eq!(query.to_frame(), b"\x0d\0\0\0\x16\x07\0\0\0\0\0\0\0stts");
+        let response = encode(FrameKind::StatusResponse, 7, b"{}");
+        assert_eq!(response.to_frame(), b"\x0b\0\0\0\x17\x07\0\0\0\0\0\0\0{}");
+    }
 
     #[test]
     fn a_query_times_out_until_its_response_arrives() {
@@ -247,13 +281,16 @@ mod tests {
         let mut link = LinkQueries::new(2);
         for bad in [&b""[..], b"nope", b"sttsx", b"wnod\0"] {
             assert!(
-                link.on_frame(&encode(REQUEST, 1, bad).head[4..]).is_none(),
+                link.on_frame(&encode(FrameKind::StatusQuery, 1, bad).head[4..])
+                    .is_none(),
                 "{bad:?}"
             );
         }
         assert_eq!(
             (0..1000)
-                .filter_map(|id| link.on_frame(&encode(REQUEST, id, b"stts").head[4..]))
+                .filter_map(
+                    |id| link.on_frame(&encode(FrameKind::StatusQuery, id, b"stts").head[4..])
+                )
                 .count(),
             IN_FLIGHT_MAX
         );

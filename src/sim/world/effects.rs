@@ -93,17 +93,16 @@ impl World {
             Ok(Some(frame.len())),
             "servers send complete frames"
         );
-        let message =
-            match PeerMessage::decode(&frame[4..], None).expect("servers send valid frames") {
-                PeerMessage::Zab(message) => Some(message),
-                _ => None,
-            };
-        if let Some(message) = &message {
-            self.invariants.sends(server, peer, message);
-            self.on_forward(server, peer, message);
-            if let Some(process) = &mut self.machine(server).process {
-                process.links.note_watermarks(message);
+        let message = PeerMessage::decode(&frame[4..], None).expect("servers send valid frames");
+        match &message {
+            PeerMessage::Zab(message) => {
+                self.invariants.sends(server, peer, message);
+                if let Some(process) = &mut self.machine(server).process {
+                    process.links.note_watermarks(message);
+                }
             }
+            PeerMessage::Sequencer(message) => self.on_forward(server, peer, message),
+            PeerMessage::Digest(_) => {}
         }
         if self.net.is_slow(server, peer, self.now_us) {
             self.send_slowly(server, peer, generation, encoded);
@@ -119,7 +118,7 @@ impl World {
                     generation,
                 },
             );
-            if matches!(message, Some(ZabMessage::Ack { epoch, upto, .. }) if upto.zxid > Zxid::ZERO && upto.zxid.epoch() < epoch)
+            if matches!(message, PeerMessage::Zab(ZabMessage::Ack { epoch, upto, .. }) if upto.zxid > Zxid::ZERO && upto.zxid.epoch() < epoch)
             {
                 self.claim_epoch_between(peer, at_us);
             }

@@ -4,6 +4,7 @@
 use super::*;
 use crate::server_list::SimServerList;
 use falconer_core::handoff::message::SubmitRequest;
+use falconer_core::sequencer::SequencerMessage;
 
 /// A forwarded request: its server, run, shard, connection and sequence number.
 type RequestId = (u16, u32, u16, u64, u32);
@@ -166,9 +167,9 @@ impl World {
 
     /// Kills the leader that the poisoned request is sent to, at once or after a hang, and asserts
     /// that it is resent only once (L5).
-    pub(super) fn on_forward(&mut self, server: u16, leader: u16, message: &ZabMessage<'_>) {
+    pub(super) fn on_forward(&mut self, server: u16, leader: u16, message: &SequencerMessage<'_>) {
         let (
-            ZabMessage::Forward {
+            SequencerMessage::Forward {
                 boot,
                 shard,
                 submit,

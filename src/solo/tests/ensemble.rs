@@ -9,6 +9,7 @@ use falconer_core::handoff::message::{
     FromSequencer, LocalSessionInfo, SequencerResponse, SessionParams, SubmitRequest, ToSequencer,
     op,
 };
+use falconer_core::sequencer::SequencerMessage;
 use falconer_core::sequencer::{Sequencer, SequencerEffect};
 use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::extension::opcode::LEAD;
@@ -17,7 +18,7 @@ use falconer_wire::link_version;
 use falconer_wire::record::AuthId;
 use falconer_wire::request::AclList;
 use falconer_wire::zxid::Zxid;
-use falconer_zab::message::{EncodedPeerMessage, ZabMessage};
+use falconer_zab::message::EncodedPeerMessage;
 use falconer_zab::quorum::Ensemble;
 use falconer_zab::{RoleStatus, ZabConfig, ZabEffect, ZabStartState};
 use std::collections::BTreeMap;
@@ -460,7 +461,7 @@ fn a_late_request_does_not_recreate_a_session() {
         let TestMember {
             sequencer, state, ..
         } = ensemble.members.get_mut(&3).unwrap();
-        let forward = ZabMessage::Forward {
+        let forward = SequencerMessage::Forward {
             epoch: sequencer.stats().epoch,
             boot: 1,
             shard: 0,
@@ -588,7 +589,7 @@ fn a_local_session_moves_during_its_upgrade() {
         ..submit
     }
     .record();
-    let forward = ZabMessage::Forward {
+    let forward = SequencerMessage::Forward {
         epoch: sequencer.stats().epoch,
         boot: 1,
         shard: 0,

@@ -5,11 +5,8 @@
 //! the leadership alternate. Every server also counts the failed leaderships that it sees. The next
 //! leader therefore knows of them, even if the server that failed has lost its memory.
 
-use crate::ZabEffect;
 use crate::context::ZabContext;
-use crate::protocol::frame_kind::FrameKind;
-use crate::protocol::message::{EncodedPeerMessage, PeerDecodeError};
-
+use crate::protocol::message::ZabMessage;
 use std::collections::BTreeMap;
 
 /// The priority of a server that announces none.
@@ -29,52 +26,12 @@ pub enum LeadershipMove {
 }
 
 /// A server's priority and links.
-///
-/// ```text
-/// length u32 | kind u8 | priority u32 | asks to lead u8 | linked server u16 ...
-/// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PriorityAnnouncement {
-    priority: u32,
+    pub(crate) priority: u32,
     /// An operator wants the sender to lead now.
     pub(crate) asks_to_lead: bool,
-    links: Vec<u16>,
-}
-
-impl PriorityAnnouncement {
-    fn encode(&self) -> EncodedPeerMessage {
-        let links: Vec<u8> = self
-            .links
-            .iter()
-            .flat_map(|server| server.to_le_bytes())
-            .collect();
-        EncodedPeerMessage::extension(
-            FrameKind::LeaderPriority,
-            &[
-                &self.priority.to_le_bytes(),
-                &[self.asks_to_lead.into()],
-                &links,
-            ],
-        )
-    }
-
-    /// Decodes the fields that follow the kind.
-    pub fn decode(fields: &[u8]) -> Result<PriorityAnnouncement, PeerDecodeError> {
-        let Some((&[priority @ .., asks @ 0..2], links)) = fields.split_first_chunk::<5>() else {
-            return Err(PeerDecodeError::Shape);
-        };
-        match links.as_chunks() {
-            (links, []) if links.len() <= u16::MAX.into() => {
-                let links = links.iter().copied().map(u16::from_le_bytes).collect();
-                Ok(PriorityAnnouncement {
-                    priority: u32::from_le_bytes(priority),
-                    asks_to_lead: asks == 1,
-                    links,
-                })
-            }
-            _ => Err(PeerDecodeError::Shape),
-        }
-    }
+    pub(crate) links: Vec<u16>,
 }
 
 /// The current or last leadership, as this server has seen it. That of a named successor starts
@@ -217,34 +174,14 @@ impl ZabContext {
             asks_to_lead,
             links: self.outbox.peers().collect(),
         };
-        self.outbox.push(ZabEffect::Send {
-            peer,
-            message: announcement.encode(),
-        });
+        self.outbox
+            .send(peer, &ZabMessage::LeaderPriority(announcement));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_well_formed_announcement_decodes() {
-        let announcement = PriorityAnnouncement {
-            priority: 70_000,
-            asks_to_lead: true,
-            links: vec![1, 300],
-        };
-        let fields = &announcement.encode().to_frame()[5..];
-        assert_eq!(PriorityAnnouncement::decode(fields), Ok(announcement));
-        for bad in [&fields[..4], &fields[..6], &[0, 0, 0, 0, 2]] {
-            assert_eq!(
-                PriorityAnnouncement::decode(bad),
-                Err(PeerDecodeError::Shape),
-                "{bad:?}"
-            );
-        }
-    }
 
     #[test]
     fn short_leaderships_double_the_wait_and_a_long_one_resets_it() {

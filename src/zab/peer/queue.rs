@@ -251,8 +251,21 @@ impl Reassembly {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::ZabMessage;
+    use crate::message::{Encode, FieldWriter, ZabMessage};
     use falconer_wire::zxid::Zxid;
+
+    /// A bulk message with the layout of a forwarded request.
+    struct Forward(Vec<u8>);
+
+    impl Encode for Forward {
+        fn write(&self, w: &mut FieldWriter<'_>) {
+            w.kind(FrameKind::Forward);
+            w.u32(1);
+            w.u32(1);
+            w.u16(0);
+            w.rest(&self.0);
+        }
+    }
 
     fn heartbeat(round: u64) -> EncodedPeerMessage {
         EncodedPeerMessage::new(&ZabMessage::Append {
@@ -264,13 +277,8 @@ mod tests {
     }
 
     fn bulk(bytes: usize) -> EncodedPeerMessage {
-        let submit: Vec<u8> = (0..bytes).map(|at| (at % 251) as u8).collect();
-        EncodedPeerMessage::new(&ZabMessage::Forward {
-            epoch: 1,
-            boot: 1,
-            shard: 0,
-            submit: &submit,
-        })
+        let request: Vec<u8> = (0..bytes).map(|at| (at % 251) as u8).collect();
+        EncodedPeerMessage::new(&Forward(request))
     }
 
     /// Makes one slow send, and returns the fields of the messages that it completes.

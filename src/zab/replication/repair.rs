@@ -212,7 +212,7 @@ impl ZabContext {
         if self.outbox.is_up(peer) {
             self.outbox.push(ZabEffect::Send {
                 peer,
-                message: EncodedPeerMessage::lends(missing, batch),
+                message: EncodedPeerMessage::repair_response(missing, batch),
             });
         }
     }

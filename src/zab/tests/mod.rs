@@ -2,7 +2,7 @@
 //! test controls time and disks. These tests document intended behaviour; the simulator explores
 //! the rest.
 
-use super::protocol::message::EpochKind;
+use super::protocol::message::{Decode, EpochKind};
 use super::replication::positions::Positions;
 use super::voting::quorum::Ensemble;
 use super::*;
@@ -186,10 +186,6 @@ impl ZabTestNet {
         match effect {
             ZabEffect::Send { peer, message } if !cut && !self.cut.contains(&peer) => {
                 let frame = message.to_frame();
-                if frame[4] == crate::protocol::frame_kind::FrameKind::LeaderPriority as u8 {
-                    let announcement = PriorityAnnouncement::decode(&frame[5..]).unwrap();
-                    return self.zab(peer).on_priority(id, announcement);
-                }
                 let message = ZabMessage::decode(&frame[4..]).unwrap();
                 self.zab(peer).receive(id, message, now_ms);
             }

@@ -98,7 +98,9 @@ fn a_large_request_temporarily_extends_the_leader_timeout() {
         net.leader() == Some((leader, epoch))
     };
     for server in others.iter().chain([&leader]) {
-        net.zab(*server).on_large_request(500);
+        let sender = server % 3 + 1;
+        net.zab(*server)
+            .receive(sender, ZabMessage::LargeRequest, 500);
     }
     assert!(keeps_leader_for(&mut net, 4000));
     net.wait(35_000);

@@ -10,10 +10,9 @@
 //!   client connection.
 
 use super::timeouts::Silence;
+use crate::ZabConfig;
 use crate::context::ZabContext;
-use crate::protocol::frame_kind::FrameKind;
-use crate::protocol::message::{EncodedPeerMessage, ZabMessage};
-use crate::{ZabConfig, ZabEffect};
+use crate::protocol::message::ZabMessage;
 use falconer_wire::data_format;
 
 /// Timeouts without any input after which a link is closed.
@@ -116,12 +115,7 @@ impl ZabContext {
         }
         self.activity.next_large_request_ms = now_ms + self.config.election_timeout_ms;
         self.timeouts.expect_pauses(now_ms);
-        for peer in self.outbox.peers().collect::<Vec<_>>() {
-            self.outbox.push(ZabEffect::Send {
-                peer,
-                message: EncodedPeerMessage::extension(FrameKind::LargeRequest, &[]),
-            });
-        }
+        self.outbox.broadcast(&ZabMessage::LargeRequest, |_| true);
     }
 
     /// Returns how long a link may receive nothing before it is closed.

@@ -1,6 +1,6 @@
 //! All peer messages that the search has met, in their wire encoding.
 
-use falconer_zab::message::ZabMessage;
+use falconer_zab::message::{Decode, Encode, ZabMessage};
 use rustc_hash::FxHashMap;
 
 /// The name of every pre-vote round but the current one.

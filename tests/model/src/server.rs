@@ -13,7 +13,7 @@ use falconer_wire::txn::{Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
 use falconer_wire::{data_format, link_version};
 use falconer_zab::explore::{CURRENT_ROUND, Drawn, ExploredZab, NOW_MS, Timeout};
-use falconer_zab::message::{EncodedPeerMessage, EpochKind, ZabMessage};
+use falconer_zab::message::{Decode, EncodedPeerMessage, EpochKind, ZabMessage};
 use falconer_zab::positions::Positions;
 use falconer_zab::{RoleChange, RoleStatus, ZabConfig, ZabEffect, ZabStartState};
 

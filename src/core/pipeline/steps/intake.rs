@@ -8,7 +8,8 @@ use super::iteration::Pipeline;
 use crate::handoff::message::{SubmitRequest, ToSequencer};
 use crate::pipeline::inputs::{ClockReading, PipelineInputs};
 use crate::prepare::lookups::ShardLookups;
-use falconer_zab::message::ZabMessage;
+use crate::sequencer::SequencerMessage;
+use falconer_zab::message::Decode;
 
 /// Maximum requests in one shard's turn. Preparing one takes about a microsecond.
 const REQUESTS_PER_TURN: usize = 256;
@@ -147,7 +148,7 @@ impl Pipeline {
                 return;
             }
             messages += 1;
-            if let Ok(ZabMessage::Forward { submit, .. }) = ZabMessage::decode(fields)
+            if let Ok(SequencerMessage::Forward { submit, .. }) = SequencerMessage::decode(fields)
                 && let Some(submit) = SubmitRequest::unvalidated(submit)
             {
                 operations += prefetch.add_write(submit.opcode, submit.body);

@@ -23,6 +23,7 @@ use falconer_tree::{BitFlip, TreeDamage, TreeView};
 use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
 use falconer_wire::{mark, mutant};
+use falconer_zab::message::EncodedPeerMessage;
 use std::sync::Arc;
 
 /// Interval between comparisons, unless scrubs are more frequent.
@@ -231,7 +232,7 @@ impl Pipeline {
         self.effects
             .extend(queries.map(|(peer, query)| PipelineEffect::Send {
                 peer,
-                message: query.encode(),
+                message: EncodedPeerMessage::new(&query),
             }));
     }
 
@@ -265,7 +266,7 @@ impl Pipeline {
         while let Some((peer, message)) = integrity.poll.next_reply(reply) {
             effects.push_back(PipelineEffect::Send {
                 peer,
-                message: message.encode(),
+                message: EncodedPeerMessage::new(&message),
             });
         }
     }

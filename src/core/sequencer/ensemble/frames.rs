@@ -1,36 +1,26 @@
-//! Every frame that a link delivers from another server: its type, its decoder and its handler.
-//! `zab::protocol::frame_kind` numbers the kinds.
+//! Passes each frame that a link delivers from another server to its owner.
+//! `zab::protocol::frame_kind` numbers the kinds, and names their owners.
 
-use super::memory::MemoryLimits;
+use super::message::SequencerMessage;
 use super::replication::bad_peer;
-use super::server_lists::ListAnnouncement;
 use crate::integrity::DigestMessage;
 use crate::sequencer::Sequencer;
 use crate::sequencer::context::Now;
-use crate::sequencer::routing::withdrawal::Withdrawal;
-use crate::sequencer::session::lease::LeaseRequest;
+use crate::sequencer::outbox::ShardResponse;
 use falconer_tree::TreeView;
 use falconer_wire::raw_batch::RawBatch;
-use falconer_zab::frame_kind::FrameKind;
-use falconer_zab::message::{PeerDecodeError, ZabMessage};
-use falconer_zab::priority::PriorityAnnouncement;
+use falconer_zab::frame_kind::{FrameKind, Owner};
+use falconer_zab::message::{Decode, Encode, FieldWriter, PeerDecodeError, ZabMessage};
 
 /// One decoded frame.
 #[derive(PartialEq, Debug)]
 pub enum PeerMessage<'a> {
-    /// Elections, replication and forwarded requests.
+    /// Elections and replication.
     Zab(ZabMessage<'a>),
-    ServerList(ListAnnouncement),
-    MemoryLimits(MemoryLimits),
+    /// Forwarded requests, sessions, leases and limits.
+    Sequencer(SequencerMessage<'a>),
     /// The pipeline handles this one, because it owns the tree.
     Digest(DigestMessage),
-    /// The sender is handling a large request.
-    LargeRequest,
-    LeaderPriority(PriorityAnnouncement),
-    LeaseRequest(LeaseRequest),
-    LeaseGrant(LeaseRequest),
-    Withdraw(Withdrawal),
-    Withdrawn(Withdrawal),
 }
 
 impl<'a> PeerMessage<'a> {
@@ -40,24 +30,22 @@ impl<'a> PeerMessage<'a> {
         if let Some(batch) = batch {
             return ZabMessage::with_batch(frame, batch).map(PeerMessage::Zab);
         }
-        let (&byte, fields) = frame.split_first().ok_or(PeerDecodeError::Shape)?;
-        match FrameKind::of(byte).ok_or(PeerDecodeError::Kind(byte))? {
-            FrameKind::ServerList => ListAnnouncement::decode(fields).map(PeerMessage::ServerList),
-            FrameKind::MemoryLimits => MemoryLimits::decode(fields).map(PeerMessage::MemoryLimits),
-            kind @ (FrameKind::DigestQuery | FrameKind::DigestReply) => {
-                DigestMessage::decode(kind, fields)
-                    .map(PeerMessage::Digest)
-                    .ok_or(PeerDecodeError::Shape)
-            }
-            FrameKind::LargeRequest if fields.is_empty() => Ok(PeerMessage::LargeRequest),
-            FrameKind::LeaderPriority => {
-                PriorityAnnouncement::decode(fields).map(PeerMessage::LeaderPriority)
-            }
-            FrameKind::LeaseRequest => LeaseRequest::decode(fields).map(PeerMessage::LeaseRequest),
-            FrameKind::LeaseGrant => LeaseRequest::decode(fields).map(PeerMessage::LeaseGrant),
-            FrameKind::Withdraw => Withdrawal::decode(fields).map(PeerMessage::Withdraw),
-            FrameKind::Withdrawn => Withdrawal::decode(fields).map(PeerMessage::Withdrawn),
-            _ => ZabMessage::decode(frame).map(PeerMessage::Zab),
+        let &byte = frame.first().ok_or(PeerDecodeError::Shape)?;
+        match FrameKind::of(byte).map(FrameKind::owner) {
+            Some(Owner::Zab) => ZabMessage::decode(frame).map(PeerMessage::Zab),
+            Some(Owner::Sequencer) => SequencerMessage::decode(frame).map(PeerMessage::Sequencer),
+            Some(Owner::Pipeline) => DigestMessage::decode(frame).map(PeerMessage::Digest),
+            Some(Owner::Link) | None => Err(PeerDecodeError::Kind(byte)),
+        }
+    }
+}
+
+impl Encode for PeerMessage<'_> {
+    fn write(&self, w: &mut FieldWriter<'_>) {
+        match self {
+            PeerMessage::Zab(message) => message.write(w),
+            PeerMessage::Sequencer(message) => message.write(w),
+            PeerMessage::Digest(message) => message.write(w),
         }
     }
 }
@@ -73,36 +61,98 @@ impl Sequencer {
         now_ms: u64,
         wall_ms: i64,
     ) -> Option<()> {
-        let frame = match decoded {
-            Ok(frame) => frame,
-            Err(error) => return bad_peer(peer, &error),
-        };
-        match frame {
-            PeerMessage::Zab(message) => {
-                if let ZabMessage::PreVote { .. } | ZabMessage::PreVoteReply { granted: true, .. } =
-                    message
-                {
-                    self.on_leaderless_peer(peer, now_ms);
-                }
-                if let Some(message) = self.cx.zab.receive(peer, message, now_ms) {
-                    let now = Now {
-                        state,
-                        ms: now_ms,
-                        wall_ms,
-                    };
-                    self.peer_message(peer, &message, now)?;
-                }
-                self.drain_zab_effects(now_ms);
+        match decoded {
+            Ok(PeerMessage::Zab(message)) => {
+                self.on_zab_message(peer, message, now_ms);
+                Some(())
             }
-            PeerMessage::ServerList(list) => self.cx.lists.on_announcement(peer, list),
-            PeerMessage::MemoryLimits(limits) => self.cx.memory.on_announcement(peer, limits),
-            PeerMessage::Digest(_) => return bad_peer(peer, &"a digest needs a pipeline"),
-            PeerMessage::LargeRequest => self.cx.zab.on_large_request(now_ms),
-            PeerMessage::LeaderPriority(priority) => self.cx.zab.on_priority(peer, priority),
-            PeerMessage::LeaseRequest(request) => self.on_lease_request(peer, request, now_ms),
-            PeerMessage::LeaseGrant(grant) => self.on_lease_grant(grant),
-            PeerMessage::Withdraw(request) => self.on_withdraw(peer, request),
-            PeerMessage::Withdrawn(confirmation) => self.on_withdrawn(peer, confirmation),
+            Ok(PeerMessage::Sequencer(message)) => {
+                let now = Now {
+                    state,
+                    ms: now_ms,
+                    wall_ms,
+                };
+                self.on_sequencer_message(peer, message, now)
+            }
+            Ok(PeerMessage::Digest(_)) => bad_peer(peer, &"a digest needs a pipeline"),
+            Err(error) => bad_peer(peer, &error),
+        }
+    }
+
+    fn on_zab_message(&mut self, peer: u16, message: ZabMessage<'_>, now_ms: u64) {
+        match message {
+            // An announcement commits nothing and changes no role, so its effects can wait.
+            ZabMessage::LargeRequest | ZabMessage::LeaderPriority(_) => {
+                return self.cx.zab.receive(peer, message, now_ms);
+            }
+            ZabMessage::PreVote { .. } | ZabMessage::PreVoteReply { granted: true, .. } => {
+                self.on_leaderless_peer(peer, now_ms);
+            }
+            _ => {}
+        }
+        self.cx.zab.receive(peer, message, now_ms);
+        self.drain_zab_effects(now_ms);
+    }
+
+    /// Returns `None` if the connection must be closed.
+    fn on_sequencer_message(
+        &mut self,
+        peer: u16,
+        message: SequencerMessage<'_>,
+        now: Now<'_>,
+    ) -> Option<()> {
+        match message {
+            SequencerMessage::Forward {
+                epoch,
+                boot,
+                shard,
+                submit,
+            } => {
+                if self.cx.zab.accept_forward(peer, epoch, now.ms) {
+                    self.on_forward(peer, boot, shard, submit, now)?;
+                }
+                self.drain_zab_effects(now.ms);
+            }
+            SequencerMessage::Answer {
+                boot,
+                shard,
+                conn,
+                sequence,
+                after,
+                code,
+                ..
+            } => {
+                if self.cx.zab.accept_answer(peer, now.ms) {
+                    let what = code.into();
+                    self.on_answer(
+                        boot,
+                        ShardResponse {
+                            shard,
+                            conn,
+                            sequence,
+                            after,
+                            what,
+                        },
+                    );
+                }
+                self.drain_zab_effects(now.ms);
+            }
+            SequencerMessage::Touch {
+                epoch,
+                round,
+                sessions,
+            } => {
+                if self.cx.zab.accept_touch(peer, epoch, now.ms) {
+                    self.on_activity_report(peer, round, &sessions, now.ms);
+                }
+                self.drain_zab_effects(now.ms);
+            }
+            SequencerMessage::ServerList(list) => self.cx.lists.on_announcement(peer, *list),
+            SequencerMessage::MemoryLimits(limits) => self.cx.memory.on_announcement(peer, limits),
+            SequencerMessage::LeaseRequest(request) => self.on_lease_request(peer, request, now.ms),
+            SequencerMessage::LeaseGrant(grant) => self.on_lease_grant(grant),
+            SequencerMessage::Withdraw(request) => self.on_withdraw(peer, request),
+            SequencerMessage::Withdrawn(confirmation) => self.on_withdrawn(peer, confirmation),
         }
         Some(())
     }
@@ -131,33 +181,193 @@ impl Sequencer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::handoff::lease::LeaseStart;
+    use crate::integrity::DigestReply;
+    use crate::sequencer::ForwardResponseCode;
+    use crate::sequencer::ensemble::memory::MemoryLimits;
+    use crate::sequencer::ensemble::server_lists::ListAnnouncement;
+    use crate::sequencer::routing::withdrawal::Withdrawal;
+    use crate::sequencer::session::lease::LeaseRequest;
+    use falconer_wire::batch::LogPosition;
+    use falconer_wire::code::Code;
+    use falconer_wire::members::Members;
+    use falconer_wire::zxid::Zxid;
+    use falconer_zab::message::EncodedPeerMessage;
 
-    /// The bytes are those of docs/internals/peer-protocol.md.
-    #[test]
-    fn frames_keep_their_kinds() {
-        let decode = |kind: u8, fields: &[u8]| {
-            let frame = [&[kind], fields].concat();
-            PeerMessage::decode(&frame, None).map(|frame| format!("{frame:?}"))
+    /// Returns a message of each kind that `zab` does not own, with its frame.
+    fn samples() -> impl Iterator<Item = (PeerMessage<'static>, Vec<u8>)> {
+        let answer = |code| SequencerMessage::Answer {
+            epoch: 5,
+            boot: 9,
+            shard: 1,
+            conn: 2,
+            sequence: 3,
+            after: Zxid(4),
+            code,
         };
-        let frames: [(u8, &[u8], &str); 11] = [
-            (15, &[0; 4], "Zab(Admitted"),
-            (21, b"\x01server.1=a:1:2\0", "ServerList"),
-            (29, &[0; 16], "MemoryLimits"),
-            (30, &[0; 32], "Digest(Query"),
-            (31, &[0; 9], "Digest(Reply"),
-            (41, &[], "LargeRequest"),
-            (43, &[0; 5], "LeaderPriority"),
-            (44, &[0; 16], "LeaseRequest"),
-            (45, &[0; 16], "LeaseGrant"),
-            (46, &[0; 16], "Withdraw("),
-            (47, &[0; 16], "Withdrawn("),
+        let list = |text| Members::parse(text).unwrap();
+        let edited = ListAnnouncement {
+            configured: list("server.1=a:1:2\nserver.2=b:1:2"),
+            is_authoritative: true,
+            started_with_data: false,
+            membership: Some(list("server.1=a:1:2")),
+        };
+        let first = ListAnnouncement {
+            configured: list("server.1=a:1:2"),
+            is_authoritative: false,
+            started_with_data: true,
+            membership: None,
+        };
+        let limits = MemoryLimits {
+            tree_bytes: 3 << 20,
+            peak_bytes: usize::MAX,
+        };
+        let lease = LeaseRequest {
+            start: LeaseStart(1 << 40),
+            boot: 2,
+            epoch: 5,
+        };
+        let withdrawal = Withdrawal {
+            boot: 2,
+            attempt: 3,
+            last: Zxid::new(5, 7),
+        };
+        let position = LogPosition {
+            zxid: Zxid::new(2, 9),
+            chain: 1 << 100,
+        };
+        let reply = |reply| DigestMessage::Reply { round: 4, reply };
+        let own = [
+            SequencerMessage::Touch {
+                epoch: 5,
+                round: 4,
+                sessions: vec![-1, 1 << 57],
+            },
+            SequencerMessage::Forward {
+                epoch: 5,
+                boot: 2,
+                shard: 1,
+                submit: b"raw",
+            },
+            answer(ForwardResponseCode::Refused(Code::SYSTEM_ERROR)),
+            answer(ForwardResponseCode::Drop),
+            answer(ForwardResponseCode::Synced),
+            SequencerMessage::ServerList(Box::new(edited)),
+            SequencerMessage::ServerList(Box::new(first)),
+            SequencerMessage::MemoryLimits(limits),
+            SequencerMessage::LeaseRequest(lease),
+            SequencerMessage::LeaseGrant(lease),
+            SequencerMessage::Withdraw(withdrawal),
+            SequencerMessage::Withdrawn(withdrawal),
         ];
-        for (kind, fields, name) in frames {
-            assert!(decode(kind, fields).unwrap().starts_with(name), "{kind}");
-            assert!(decode(kind, &[fields, &[0xff]].concat()).is_err(), "{kind}");
+        let digests = [
+            DigestMessage::Query { round: 3, position },
+            reply(DigestReply::Abstains),
+            reply(DigestReply::Holds(None)),
+            reply(DigestReply::Holds(Some(u128::MAX - 5))),
+        ];
+        let messages = own
+            .map(PeerMessage::Sequencer)
+            .into_iter()
+            .chain(digests.map(PeerMessage::Digest));
+        messages.map(|message| {
+            let frame = EncodedPeerMessage::new(&message).to_frame();
+            (message, frame)
+        })
+    }
+
+    /// Servers of other releases are peers, so a line of `frames.txt` never changes.
+    #[test]
+    fn messages_keep_their_bytes() {
+        let pinned: Vec<_> = include_str!("frames.txt").lines().collect();
+        let line = |(_, frame): (_, Vec<u8>)| {
+            let hex: String = frame.iter().map(|byte| format!("{byte:02x}")).collect();
+            format!("{:?} {hex}", FrameKind::of(frame[4]).unwrap())
+        };
+        assert_eq!(samples().map(line).collect::<Vec<_>>(), pinned);
+
+        let kinds = (0..=u8::MAX).filter_map(FrameKind::of);
+        for kind in kinds.filter(|kind| matches!(kind.owner(), Owner::Sequencer | Owner::Pipeline))
+        {
+            let name = format!("{kind:?} ");
+            assert!(
+                pinned.iter().any(|line| line.starts_with(&name)),
+                "{kind:?} has no sample"
+            );
         }
+    }
+
+    #[test]
+    fn only_complete_messages_decode() {
+        for (message, frame) in samples() {
+            let fields = &frame[4..];
+            assert_eq!(PeerMessage::decode(fields, None).as_ref(), Ok(&message));
+            if let PeerMessage::Sequencer(
+                SequencerMessage::Forward { .. } | SequencerMessage::ServerList(_),
+            ) = message
+            {
+                // Their last field has any length.
+                continue;
+            }
+            let is_refused = |fields: &[u8]| PeerMessage::decode(fields, None).is_err();
+            assert!(
+                (0..fields.len()).all(|len| is_refused(&fields[..len])),
+                "{message:?}"
+            );
+            assert!(is_refused(&[fields, &[0]].concat()), "{message:?}");
+        }
+    }
+
+    #[test]
+    fn a_corrupted_message_is_rejected_or_decodes_differently() {
+        for (message, frame) in samples() {
+            for bit in 32..8 * frame.len() {
+                let mut damaged = frame.clone();
+                damaged[bit / 8] ^= 1 << (bit % 8);
+                let decoded = PeerMessage::decode(&damaged[4..], None);
+                // A list is text, which has several spellings.
+                if let Ok(other) = decoded
+                    && !matches!(
+                        other,
+                        PeerMessage::Sequencer(SequencerMessage::ServerList(_))
+                    )
+                {
+                    assert_eq!(
+                        EncodedPeerMessage::new(&other).to_frame(),
+                        damaged,
+                        "{message:?}"
+                    );
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn malformed_fields_are_rejected() {
+        let endless_touch = [&[11][..], &[0; 12], &[0xff; 4]].concat();
+        for bad in [
+            &endless_touch[..],
+            b"\x15",
+            b"\x15\x04server.1=a:1:2\0",
+            b"\x15\x01server.1=a:1:2",
+            b"\x15\x01server.1=[[a]]:1:2\0",
+            b"\x15\x01\xff\0",
+        ] {
+            assert_eq!(
+                PeerMessage::decode(bad, None),
+                Err(PeerDecodeError::Shape),
+                "{bad:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn unknown_kinds_and_those_of_the_link_are_rejected() {
         for kind in [0, 22, 23, 24, 40, 42, 255] {
-            assert_eq!(decode(kind, &[]), Err(PeerDecodeError::Kind(kind)));
+            assert_eq!(
+                PeerMessage::decode(&[kind], None),
+                Err(PeerDecodeError::Kind(kind))
+            );
         }
     }
 }

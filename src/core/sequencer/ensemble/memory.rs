@@ -4,11 +4,11 @@
 //! members. A member that is down must apply the same writes later, so its last announcement stays
 //! in force.
 
+use super::message::SequencerMessage;
 use falconer_tree::TreeView;
 use falconer_wire::members::Members;
 use falconer_wire::mutant;
-use falconer_zab::frame_kind::FrameKind;
-use falconer_zab::message::{EncodedPeerMessage, PeerDecodeError};
+use falconer_zab::message::EncodedPeerMessage;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A loaded tree takes at most about this many times the size of its snapshot.
@@ -18,16 +18,12 @@ const SNAPSHOT_EXPANSION: usize = 2;
 const WORTH_FREEING_DIVISOR: usize = 8;
 
 /// The memory that one server has for trees.
-///
-/// ```text
-/// length u32 | kind u8 | tree_bytes u64 | peak_bytes u64
-/// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MemoryLimits {
     /// Size of the tree above which writes that could grow it are rejected.
-    tree_bytes: usize,
+    pub(crate) tree_bytes: usize,
     /// Limit on the old and the new tree together, while one replaces the other.
-    peak_bytes: usize,
+    pub(crate) peak_bytes: usize,
 }
 
 impl MemoryLimits {
@@ -37,26 +33,7 @@ impl MemoryLimits {
     };
 
     fn encode(self) -> EncodedPeerMessage {
-        EncodedPeerMessage::extension(
-            FrameKind::MemoryLimits,
-            &[
-                &(self.tree_bytes as u64).to_le_bytes(),
-                &(self.peak_bytes as u64).to_le_bytes(),
-            ],
-        )
-    }
-
-    /// Decodes the fields that follow the kind.
-    pub(crate) fn decode(fields: &[u8]) -> Result<MemoryLimits, PeerDecodeError> {
-        let ([tree, peak], []) = fields.as_chunks::<8>() else {
-            return Err(PeerDecodeError::Shape);
-        };
-        let bytes =
-            |number: &[u8; 8]| usize::try_from(u64::from_le_bytes(*number)).unwrap_or(usize::MAX);
-        Ok(MemoryLimits {
-            tree_bytes: bytes(tree),
-            peak_bytes: bytes(peak),
-        })
+        EncodedPeerMessage::new(&SequencerMessage::MemoryLimits(self))
     }
 }
 
@@ -252,22 +229,5 @@ impl EnsembleMemory {
             );
         }
         needed <= max
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_complete_announcement_decodes() {
-        let limits = MemoryLimits {
-            tree_bytes: 3 << 20,
-            peak_bytes: usize::MAX,
-        };
-        let fields = &limits.encode().to_frame()[5..];
-        assert_eq!(MemoryLimits::decode(fields), Ok(limits));
-        assert!((0..fields.len()).all(|len| MemoryLimits::decode(&fields[..len]).is_err()));
-        assert!(MemoryLimits::decode(&[fields, &[0]].concat()).is_err());
     }
 }

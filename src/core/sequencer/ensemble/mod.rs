@@ -5,5 +5,6 @@ pub(super) mod frames;
 pub(super) mod liveness;
 pub(super) mod members;
 pub(super) mod memory;
+pub(super) mod message;
 pub(super) mod replication;
 pub(super) mod server_lists;

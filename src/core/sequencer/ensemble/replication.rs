@@ -7,13 +7,12 @@ use crate::sequencer::session::deadlines::SessionHolder;
 
 use crate::sequencer::outbox::ShardResponse;
 
-use crate::handoff::message::{SequencerResponse, SubmitRequest};
+use crate::handoff::message::SubmitRequest;
 use crate::sequencer::routing::waiting::ParkedRequest;
 use crate::sequencer::{Sequencer, SequencerEffect};
 use falconer_log::repair::MissingBatch;
 use falconer_log::snapshot::SnapshotPointer;
 use falconer_tree::TreeState;
-use falconer_zab::message::{ForwardResponseCode, ZabMessage};
 
 use falconer_wire::batch::Batch;
 use falconer_wire::mutant;
@@ -48,106 +47,80 @@ impl Sequencer {
         self.drain_zab_effects(now_ms);
     }
 
-    pub(crate) fn peer_message(
+    /// Orders or parks a request of `peer`. Returns `None` if it is malformed.
+    pub(super) fn on_forward(
         &mut self,
         peer: u16,
-        message: &ZabMessage<'_>,
+        boot: u32,
+        shard: u16,
+        record: &[u8],
         now: Now<'_>,
     ) -> Option<()> {
-        match message {
-            ZabMessage::Forward {
+        let Some(submit) = SubmitRequest::from_peer(record) else {
+            return bad_peer(peer, &"invalid forwarded request");
+        };
+        if let Some(leader) = self
+            .leader
+            .as_deref_mut()
+            .filter(|leader| leader.orders_at_once(&self.cx))
+        {
+            let origin = Origin {
+                conn: submit.conn.0,
+                sequence: submit.sequence,
                 boot,
+                server: peer,
                 shard,
-                submit: record,
-                ..
-            } => {
-                let Some(submit) = SubmitRequest::from_peer(record) else {
-                    return bad_peer(peer, &"invalid forwarded request");
-                };
-                if let Some(leader) = self
-                    .leader
-                    .as_deref_mut()
-                    .filter(|leader| leader.orders_at_once(&self.cx))
-                {
-                    let origin = Origin {
-                        conn: submit.conn.0,
-                        sequence: submit.sequence,
-                        boot: *boot,
-                        server: peer,
-                        shard: *shard,
-                    };
-                    leader.order(&mut self.cx, &mut self.local, &origin, &submit, None, now);
-                } else if self.cx.parked.bytes_of(peer)
-                    <= self.cx.config.waiting.forwarded_bytes_max
-                {
-                    self.park(
-                        ParkedRequest::new(peer, *boot, *shard, record.to_vec()),
-                        now,
-                    );
-                } else {
-                    // A follower limits what it forwards, so the excess comes from several attempts
-                    // to follow.
-                    let why = "too many forwarded requests are queued";
-                    self.cx
-                        .outbox
-                        .push(SequencerEffect::Replication(ZabEffect::Disconnect {
-                            peer,
-                            why,
-                        }));
-                }
-            }
-            ZabMessage::Answer {
-                boot,
-                shard,
-                conn,
-                sequence,
-                after,
-                code,
-                ..
-            } => {
-                // Ignore responses to requests that are from an earlier run, unknown or already
-                // completed.
-                if *boot != self.cx.config.boot
-                    || !self.cx.in_flight.forwarded.has(*shard, *conn, *sequence)
-                {
-                    return Some(());
-                }
-                let what = match code {
-                    ForwardResponseCode::Refused(code) => {
-                        SequencerResponse::Refused { code: *code }
-                    }
-                    ForwardResponseCode::Drop => SequencerResponse::Drop,
-                    ForwardResponseCode::Synced => SequencerResponse::Synced,
-                };
-                self.cx.in_flight.tentative.push_back(ShardResponse {
-                    shard: *shard,
-                    conn: *conn,
-                    sequence: *sequence,
-                    after: *after,
-                    what,
-                });
-                self.cx
-                    .in_flight
-                    .release_tentative(self.cx.zab.committed(), &mut self.cx.outbox);
-                self.release_held();
-            }
-            ZabMessage::Touch {
-                round, sessions, ..
-            } => {
-                let Some(Leader { deadlines, .. }) = self.leader.as_deref_mut() else {
-                    return Some(());
-                };
-                let session_ms = deadlines.session_time(now.ms);
-                for session in sessions {
-                    deadlines.touch(*session, SessionHolder::Server(peer), session_ms)
-                }
-                if let Some(sent_ms) = self.cx.zab.round_sent_ms(*round) {
-                    deadlines.report(SessionHolder::Server(peer), sent_ms);
-                }
-            }
-            _ => return bad_peer(peer, &"unexpected message type"),
+            };
+            leader.order(&mut self.cx, &mut self.local, &origin, &submit, None, now);
+        } else if self.cx.parked.bytes_of(peer) <= self.cx.config.waiting.forwarded_bytes_max {
+            self.park(ParkedRequest::new(peer, boot, shard, record.to_vec()), now);
+        } else {
+            // A follower limits what it forwards, so the excess comes from several attempts to
+            // follow.
+            let why = "too many forwarded requests are queued";
+            self.cx
+                .outbox
+                .push(SequencerEffect::Replication(ZabEffect::Disconnect {
+                    peer,
+                    why,
+                }));
         }
         Some(())
+    }
+
+    /// Takes the leader's response to a request of the run `boot`.
+    pub(super) fn on_answer(&mut self, boot: u32, response: ShardResponse) {
+        let in_flight = &mut self.cx.in_flight;
+        // Ignore responses to requests that are from an earlier run, unknown or already completed.
+        if boot != self.cx.config.boot
+            || !in_flight
+                .forwarded
+                .has(response.shard, response.conn, response.sequence)
+        {
+            return;
+        }
+        in_flight.tentative.push_back(response);
+        in_flight.release_tentative(self.cx.zab.committed(), &mut self.cx.outbox);
+        self.release_held();
+    }
+
+    pub(super) fn on_activity_report(
+        &mut self,
+        peer: u16,
+        round: u64,
+        sessions: &[i64],
+        now_ms: u64,
+    ) {
+        let Some(Leader { deadlines, .. }) = self.leader.as_deref_mut() else {
+            return;
+        };
+        let session_ms = deadlines.session_time(now_ms);
+        for session in sessions {
+            deadlines.touch(*session, SessionHolder::Server(peer), session_ms)
+        }
+        if let Some(sent_ms) = self.cx.zab.round_sent_ms(round) {
+            deadlines.report(SessionHolder::Server(peer), sent_ms);
+        }
     }
 
     // ---- replication effects

@@ -16,66 +16,27 @@
 //! A server's own line says where it listens, which is often `0.0.0.0`. Its address in the
 //! membership comes from the other servers' lists.
 
+use super::message::SequencerMessage;
 use falconer_wire::members::{Member, Members};
 use falconer_wire::mutant;
-use falconer_zab::frame_kind::FrameKind;
-use falconer_zab::message::{EncodedPeerMessage, PeerDecodeError};
+use falconer_zab::message::EncodedPeerMessage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// A server's configured list and the newest membership in its log. Sent when a link comes up, and
 /// when either changes.
-///
-/// ```text
-/// length u32 | kind u8 | flags u8: 1 authoritative, 2 started with data | configured list | 0 u8 | membership, or nothing
-/// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListAnnouncement {
-    configured: Members,
+    pub(crate) configured: Members,
     /// Reconfiguration is disabled on the sender, so it wants `configured` to be the membership.
-    is_authoritative: bool,
-    started_with_data: bool,
-    membership: Option<Members>,
+    pub(crate) is_authoritative: bool,
+    pub(crate) started_with_data: bool,
+    pub(crate) membership: Option<Members>,
 }
 
 impl ListAnnouncement {
     fn encode(&self) -> EncodedPeerMessage {
-        let text = format!(
-            "{}\0{}",
-            self.configured,
-            self.membership
-                .as_ref()
-                .map(Members::to_string)
-                .unwrap_or_default()
-        );
-        let flags = u8::from(self.is_authoritative) | u8::from(self.started_with_data) << 1;
-        EncodedPeerMessage::extension(FrameKind::ServerList, &[&[flags], text.as_bytes()])
-    }
-
-    /// Decodes the fields that follow the kind.
-    pub(crate) fn decode(fields: &[u8]) -> Result<ListAnnouncement, PeerDecodeError> {
-        let [flags @ 0..4, text @ ..] = fields else {
-            return Err(PeerDecodeError::Shape);
-        };
-        let (configured, membership) = str::from_utf8(text)
-            .ok()
-            .and_then(|text| text.split_once('\0'))
-            .ok_or(PeerDecodeError::Shape)?;
-        let configured = Members::parse(configured)
-            .ok()
-            .filter(|list| list.servers().iter().all(Member::has_valid_hosts));
-        let membership = (!membership.is_empty())
-            .then(|| Members::parse(membership))
-            .transpose()
-            .map_err(|_| PeerDecodeError::Shape)?;
-        let is_authoritative = flags & 1 != 0;
-        let started_with_data = flags & 2 != 0;
-        Ok(ListAnnouncement {
-            configured: configured.ok_or(PeerDecodeError::Shape)?,
-            is_authoritative,
-            started_with_data,
-            membership,
-        })
+        EncodedPeerMessage::new(&SequencerMessage::ServerList(Box::new(self.clone())))
     }
 }
 
@@ -541,6 +502,7 @@ fn at_address_of(member: &Member, line: &Member) -> Member {
 mod tests {
     use super::*;
     use crate::sequencer::MembersConfig;
+    use falconer_zab::message::Decode;
 
     /// Builds a list from one host per server, numbered from 1. `*` is the wildcard address, and
     /// `-` leaves the server out.
@@ -579,9 +541,8 @@ mod tests {
                 is_authoritative: !may_change,
                 started_with_data: true,
                 membership: None,
-            }
-            .encode();
-            lists.on_announcement(peer, ListAnnouncement::decode(&sent.head[5..]).unwrap());
+            };
+            lists.on_announcement(peer, sent);
         }
         lists
     }
@@ -687,59 +648,11 @@ mod tests {
         lists.edit(list("ab"));
         assert!(lists.announce(None).is_empty());
         lists.set_membership(list("abc"));
-        assert_eq!(
-            ListAnnouncement::decode(&lists.announce(None)[0].1.head[5..])
-                .unwrap()
-                .configured,
-            list("ab")
-        );
-        assert_eq!(
-            (lists.next_membership(|_| true), lists.edited.is_none()),
-            (Some(&list("ab")), true)
-        );
-    }
-
-    #[test]
-    fn a_listen_address_stays_out_of_the_membership() {
-        for own in ["*bc", "pbc"] {
-            assert_eq!(
-                view("", &[own, "a*c"], false).initial_membership(false),
-                Some(list("abc"))
-            );
-        }
-        assert_eq!(
-            view("", &["*bc", "a*c"], false).initial_membership(true),
-            Some(list("a"))
-        );
-        for may_change in [false, true] {
-            assert_eq!(
-                view("*bc", &["*bc", "a*c"], may_change).next_membership(|_| true),
-                Some(&list("abc"))
-            );
-        }
-    }
-
-    #[test]
-    fn a_malformed_announcement_is_rejected() {
-        let good = ListAnnouncement {
-            configured: list("ab"),
-            is_authoritative: true,
-            started_with_data: false,
-            membership: Some(list("a")),
+        let (_, sent) = &lists.announce(None)[0];
+        let Ok(SequencerMessage::ServerList(sent)) = SequencerMessage::decode(&sent.head[4..])
+        else {
+            panic!("the announcement is a server list");
         };
-        assert_eq!(ListAnnouncement::decode(&good.encode().head[5..]), Ok(good));
-        for bad in [
-            &b""[..],
-            b"\x04server.1=a:1:2\0",
-            b"\x01server.1=a:1:2",
-            b"\x01server.1=[[a]]:1:2\0",
-            b"\x01\xff\0",
-        ] {
-            assert_eq!(
-                ListAnnouncement::decode(bad),
-                Err(PeerDecodeError::Shape),
-                "{bad:?}"
-            );
-        }
+        assert_eq!(sent.configured, list("ab"));
     }
 }

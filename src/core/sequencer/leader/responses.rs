@@ -5,10 +5,11 @@ use super::leadership::Leader;
 use crate::handoff::message::SequencerResponse;
 use crate::sequencer::context::SequencerContext;
 use crate::sequencer::outbox::ShardResponse;
+use crate::sequencer::{ForwardResponseCode, SequencerMessage};
 use falconer_wire::mutant;
 use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
-use falconer_zab::message::ForwardResponseCode;
+use falconer_zab::message::EncodedPeerMessage;
 
 /// A response that is held until a quorum has confirmed heartbeat `round`.
 pub(crate) struct BarrierResponse {
@@ -81,9 +82,9 @@ impl Leader {
             let Origin {
                 conn,
                 sequence,
+                boot,
                 server,
                 shard,
-                ..
             } = origin;
 
             if server == cx.server() {
@@ -112,8 +113,19 @@ impl Leader {
                     unreachable!("responses about local sessions never go through the leader")
                 }
             };
-            if let Some(message) = cx.zab.answer(&origin, after, code) {
-                cx.outbox.send_to_peer(server, message);
+            // It overtakes `zab`'s queued effects, which may announce a commit that must follow it.
+            if let Some(epoch) = cx.zab.answering_epoch(server) {
+                let answer = SequencerMessage::Answer {
+                    epoch,
+                    boot,
+                    shard,
+                    conn,
+                    sequence,
+                    after,
+                    code,
+                };
+                cx.outbox
+                    .send_to_peer(server, EncodedPeerMessage::new(&answer));
             }
         }
     }

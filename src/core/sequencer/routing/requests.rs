@@ -3,12 +3,12 @@
 
 use super::waiting::ParkedRequest;
 use crate::handoff::message::SubmitRequest;
-use crate::sequencer::Sequencer;
 use crate::sequencer::context::{Now, SequencerContext};
 use crate::sequencer::leader::leadership::Leader;
 use crate::sequencer::leader::ordering::Lookups;
 use crate::sequencer::leader::pacing::LargeTxnPacing;
 use crate::sequencer::session::local::{LocalSessions, claims_local_session};
+use crate::sequencer::{Sequencer, SequencerMessage};
 use falconer_tree::TreeView;
 use falconer_wire::txn::Origin;
 use falconer_zab::RoleStatus;
@@ -179,7 +179,7 @@ impl SequencerContext {
             ..*submit
         }
         .record();
-        self.zab.forward(origin.boot, origin.shard, &record);
+        self.send_forward(origin.boot, origin.shard, &record);
         let client_ids = self.clients.identities(submit.session, origin);
         self.in_flight.forwarded.sent(
             origin.shard,
@@ -188,5 +188,16 @@ impl SequencerContext {
             record,
             client_ids,
         );
+    }
+
+    /// Sends the leader an encoded request of `shard` in the run `boot`.
+    pub(crate) fn send_forward(&mut self, boot: u32, shard: u16, submit: &[u8]) {
+        let epoch = self.zab.followed_epoch().expect("only a follower forwards");
+        self.zab.send_to_leader(&SequencerMessage::Forward {
+            epoch,
+            boot,
+            shard,
+            submit,
+        });
     }
 }

@@ -4,57 +4,21 @@
 //! first withdraws them. The leader drops those that it holds, and replies with the last zxid that
 //! it has assigned. Once the follower has published that zxid, every request that it has not seen
 //! in the log was never executed, and never will be.
-//!
-//! ```text
-//! length u32 | kind u8 | boot u32 | attempt u32 | last zxid u64, 0 in the request
-//! ```
 
-use crate::sequencer::Sequencer;
 use crate::sequencer::context::SequencerContext;
+use crate::sequencer::{Sequencer, SequencerMessage};
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
-use falconer_zab::frame_kind::FrameKind;
-use falconer_zab::message::{EncodedPeerMessage, PeerDecodeError};
+use falconer_zab::message::EncodedPeerMessage;
 
 /// A follower's request to drop all that it has forwarded, or the leader's confirmation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Withdrawal {
     /// The run of the follower, and the number of the withdrawal within it.
-    boot: u32,
-    attempt: u32,
+    pub(crate) boot: u32,
+    pub(crate) attempt: u32,
     /// No withdrawn request has a later zxid.
-    last: Zxid,
-}
-
-impl Withdrawal {
-    fn encode(self, kind: FrameKind) -> EncodedPeerMessage {
-        let Withdrawal {
-            boot,
-            attempt,
-            last,
-        } = self;
-        EncodedPeerMessage::extension(
-            kind,
-            &[
-                &boot.to_le_bytes(),
-                &attempt.to_le_bytes(),
-                &last.0.to_le_bytes(),
-            ],
-        )
-    }
-
-    /// Decodes the fields that follow the kind.
-    pub(crate) fn decode(fields: &[u8]) -> Result<Withdrawal, PeerDecodeError> {
-        let (numbers, last) = fields.split_last_chunk().ok_or(PeerDecodeError::Shape)?;
-        let ([boot, attempt], []) = numbers.as_chunks() else {
-            return Err(PeerDecodeError::Shape);
-        };
-        Ok(Withdrawal {
-            boot: u32::from_le_bytes(*boot),
-            attempt: u32::from_le_bytes(*attempt),
-            last: Zxid(u64::from_le_bytes(*last)),
-        })
-    }
+    pub(crate) last: Zxid,
 }
 
 /// The progress of this follower's latest withdrawal.
@@ -102,8 +66,10 @@ impl SequencerContext {
             attempt: progress.attempt,
             last: Zxid::ZERO,
         };
-        self.outbox
-            .send_to_peer(leader, request.encode(FrameKind::Withdraw));
+        self.outbox.send_to_peer(
+            leader,
+            EncodedPeerMessage::new(&SequencerMessage::Withdraw(request)),
+        );
     }
 }
 
@@ -133,9 +99,10 @@ impl Sequencer {
             // The follower would take such a response for that of the resent request.
             leader.drop_responses_to(server);
             let confirmation = Withdrawal { last, ..request };
-            self.cx
-                .outbox
-                .send_to_peer(server, confirmation.encode(FrameKind::Withdrawn));
+            self.cx.outbox.send_to_peer(
+                server,
+                EncodedPeerMessage::new(&SequencerMessage::Withdrawn(confirmation)),
+            );
         }
     }
 

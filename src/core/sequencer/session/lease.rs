@@ -7,11 +7,10 @@
 
 use super::deadlines::SessionHolder;
 use crate::handoff::lease::{ELECTION_STEP_MS, LeaseStart, ServerLease};
-use crate::sequencer::Sequencer;
+use crate::sequencer::{Sequencer, SequencerMessage};
 use falconer_wire::mutant;
 use falconer_zab::RoleStatus;
-use falconer_zab::frame_kind::FrameKind;
-use falconer_zab::message::{EncodedPeerMessage, PeerDecodeError};
+use falconer_zab::message::EncodedPeerMessage;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -19,42 +18,12 @@ use std::sync::Arc;
 const REQUEST_EVERY_MS: u64 = 500;
 
 /// A request for a lease. A grant repeats it.
-///
-/// ```text
-/// length u32 | kind u8 | from_ms u64 | boot u32 | epoch u32
-/// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaseRequest {
-    start: LeaseStart,
+    pub(crate) start: LeaseStart,
     /// The run of the requesting server.
-    boot: u32,
-    epoch: u32,
-}
-
-impl LeaseRequest {
-    fn encode(self, kind: FrameKind) -> EncodedPeerMessage {
-        EncodedPeerMessage::extension(
-            kind,
-            &[
-                &self.start.0.to_le_bytes(),
-                &self.boot.to_le_bytes(),
-                &self.epoch.to_le_bytes(),
-            ],
-        )
-    }
-
-    /// Decodes the fields that follow the kind.
-    pub(crate) fn decode(fields: &[u8]) -> Result<LeaseRequest, PeerDecodeError> {
-        let (from_ms, rest) = fields.split_first_chunk().ok_or(PeerDecodeError::Shape)?;
-        let ([boot, epoch], []) = rest.as_chunks() else {
-            return Err(PeerDecodeError::Shape);
-        };
-        Ok(LeaseRequest {
-            start: LeaseStart(u64::from_le_bytes(*from_ms)),
-            boot: u32::from_le_bytes(*boot),
-            epoch: u32::from_le_bytes(*epoch),
-        })
-    }
+    pub(crate) boot: u32,
+    pub(crate) epoch: u32,
 }
 
 /// The state of this server's requests.
@@ -179,11 +148,18 @@ impl Sequencer {
         // The request goes first, because it tells the leader which run the report comes from.
         let request = self.next_lease_request(now_ms);
         self.drain_zab_effects(now_ms);
-        let message = request.encode(FrameKind::LeaseRequest);
+        let message = EncodedPeerMessage::new(&SequencerMessage::LeaseRequest(request));
         self.cx.outbox.send_to_peer(leader, message);
 
-        if let Some((round, sessions)) = report {
-            self.cx.zab.touch(round, sessions);
+        if let Some((round, sessions)) = report
+            && let Some(epoch) = self.cx.zab.followed_epoch()
+        {
+            let touch = SequencerMessage::Touch {
+                epoch,
+                round,
+                sessions,
+            };
+            self.cx.zab.send_to_leader(&touch);
         }
     }
 
@@ -267,7 +243,7 @@ impl Sequencer {
             if grant.server == me {
                 self.on_lease_grant(grant.request);
             } else {
-                let message = grant.request.encode(FrameKind::LeaseGrant);
+                let message = EncodedPeerMessage::new(&SequencerMessage::LeaseGrant(grant.request));
                 self.cx.outbox.send_to_peer(grant.server, message);
             }
         }

@@ -349,7 +349,7 @@ impl LocalSessions {
                 ids: None,
                 body: &[],
             };
-            cx.zab.forward(cx.config.boot, 0, &submit.record());
+            cx.send_forward(cx.config.boot, 0, &submit.record());
         }
         cx.clients.forget(session);
         for shard in 0..cx.config.shards as u16 {

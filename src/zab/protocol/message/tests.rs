@@ -1,13 +1,13 @@
-//! Tests of the peer message encoding: messages round-trip, and corrupted bytes are either rejected
-//! or the canonical encoding of another message.
+//! Tests of the encoding: messages keep their bytes and round-trip, and corrupted bytes are either
+//! rejected or the canonical encoding of another message.
 
 use super::*;
+use crate::protocol::frame_kind::Owner;
 use crate::voting::watermarks::AckWatermark;
 use falconer_log::repair::MissingBatch;
 use falconer_log::snapshot::SnapshotPointer;
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{BatchBuilder, LogPosition};
-use falconer_wire::code::Code;
 use falconer_wire::limits::SNAPSHOT_CHUNK_BYTES;
 use falconer_wire::raw_batch::RawBatch;
 use falconer_wire::txn::{Op, Origin, Txn};
@@ -16,72 +16,79 @@ use proptest::prelude::*;
 use std::sync::Arc;
 
 fn samples() -> Vec<ZabMessage<'static>> {
-    let p = |n: u32| LogPosition {
+    let position = |n: u32| LogPosition {
         zxid: Zxid::new(n, 7),
         chain: u128::from(n) << 90 | 5,
     };
     let pointer = SnapshotPointer {
-        position: p(3),
+        position: position(3),
         bytes: 1 << 40,
         digest: 77,
     };
-    let refused = ForwardResponseCode::Refused(Code::SYSTEM_ERROR);
+    let missing = MissingBatch {
+        before: Zxid(8),
+        chain: 1 << 90,
+    };
+    let batch = || Some(RawBatch::copy_of(b"not a batch"));
+    let new_epoch = |kind, version| ZabMessage::NewEpoch {
+        epoch: 5,
+        kind,
+        cluster: 1 << 100,
+        last: position(1),
+        members: Zxid(6),
+        version,
+    };
+    let pre_vote_reply = |granted, member, bootstraps| ZabMessage::PreVoteReply {
+        round: 9,
+        granted,
+        member,
+        bootstraps,
+        cluster: 3,
+        promised: 4,
+        last: position(2),
+    };
+    let sync_start = |sync| ZabMessage::SyncStart {
+        epoch: 5,
+        attempt: 6,
+        sync,
+    };
+    let append = |batch| ZabMessage::Append {
+        epoch: 5,
+        committed: Zxid(3),
+        round: 4,
+        batch,
+    };
+    let watermark = |server, disk_id| AckWatermark {
+        server,
+        disk_id,
+        zxid: Zxid(8),
+    };
     vec![
         ZabMessage::PreVote {
             round: 9,
-            last: p(1),
+            last: position(1),
             members: Zxid::begin(256),
             ended: 4,
         },
-        ZabMessage::PreVoteReply {
-            round: 9,
-            granted: true,
-            member: false,
-            bootstraps: true,
-            cluster: 3,
-            promised: 4,
-            last: p(2),
-        },
-        ZabMessage::NewEpoch {
-            epoch: 5,
-            kind: EpochKind::Bootstrap,
-            cluster: 1 << 100,
-            last: p(1),
-            members: Zxid(7),
-            version: 1,
-        },
-        ZabMessage::NewEpoch {
-            epoch: 5,
-            kind: EpochKind::Vote,
-            cluster: 1 << 100,
-            last: p(1),
-            members: Zxid(7),
-            version: 2,
-        },
+        pre_vote_reply(true, false, false),
+        pre_vote_reply(false, true, false),
+        pre_vote_reply(false, false, true),
+        new_epoch(EpochKind::Vote, 2),
+        new_epoch(EpochKind::Bootstrap, 1),
+        new_epoch(EpochKind::Established, 4),
+        new_epoch(EpochKind::Found, 5),
         ZabMessage::AckEpoch {
             epoch: 5,
             attempt: 6,
             granted: true,
-            member: true,
+            member: false,
             disk_id: 7,
-            promised: 5,
-            table: vec![p(1), p(2)],
+            promised: 8,
+            table: vec![position(1), position(2)],
         },
-        ZabMessage::SyncStart {
-            epoch: 5,
-            attempt: 6,
-            sync: SyncMode::Diff,
-        },
-        ZabMessage::SyncStart {
-            epoch: 5,
-            attempt: 6,
-            sync: SyncMode::Trunc(p(1)),
-        },
-        ZabMessage::SyncStart {
-            epoch: 5,
-            attempt: 6,
-            sync: SyncMode::Snap(pointer),
-        },
+        sync_start(SyncMode::Diff),
+        sync_start(SyncMode::Trunc(position(1))),
+        sync_start(SyncMode::Snap(pointer)),
         ZabMessage::NeedSnapshot { epoch: 5 },
         ZabMessage::SnapshotWanted {
             epoch: 5,
@@ -94,79 +101,57 @@ fn samples() -> Vec<ZabMessage<'static>> {
             offset: 9,
             bytes: b"some",
         },
-        ZabMessage::Append {
-            epoch: 5,
-            committed: Zxid(3),
-            round: 4,
-            batch: None,
-        },
-        ZabMessage::Append {
-            epoch: 5,
-            committed: Zxid(3),
-            round: 4,
-            batch: Some(RawBatch::copy_of(b"not a batch")),
-        },
+        append(None),
+        append(batch()),
         ZabMessage::Ack {
             epoch: 5,
-            upto: p(4),
-            round: 4,
+            upto: position(4),
+            round: 6,
             full: true,
-        },
-        ZabMessage::Touch {
-            epoch: 5,
-            round: 4,
-            sessions: vec![-1, 1 << 57],
-        },
-        ZabMessage::Forward {
-            epoch: 5,
-            boot: 2,
-            shard: 1,
-            submit: b"raw",
-        },
-        ZabMessage::Answer {
-            epoch: 5,
-            boot: 9,
-            shard: 1,
-            conn: 2,
-            sequence: 3,
-            after: Zxid(4),
-            code: refused,
         },
         ZabMessage::StepDown { successor: 3 },
         ZabMessage::Admitted { epoch: 5 },
         ZabMessage::Watermarks {
-            disks: vec![
-                AckWatermark {
-                    server: 3,
-                    disk_id: 1 << 90,
-                    zxid: Zxid(8),
-                },
-                AckWatermark {
-                    server: 4,
-                    disk_id: 1,
-                    zxid: Zxid(9),
-                },
-            ],
+            disks: vec![watermark(3, 1 << 90), watermark(4, 1)],
         },
-        ZabMessage::RepairRequest(MissingBatch {
-            before: Zxid(8),
-            chain: 1 << 90,
+        ZabMessage::RepairRequest(missing),
+        ZabMessage::RepairResponse(missing, None),
+        ZabMessage::RepairResponse(missing, batch()),
+        ZabMessage::RelayOffer { epoch: 5, on: true },
+        ZabMessage::RelayedBy {
+            epoch: 5,
+            source: 2,
+            member: true,
+            disk_id: 7,
+        },
+        ZabMessage::LargeRequest,
+        ZabMessage::LeaderPriority(PriorityAnnouncement {
+            priority: 70_000,
+            asks_to_lead: true,
+            links: vec![1, 300],
         }),
-        ZabMessage::RepairResponse(
-            MissingBatch {
-                before: Zxid(8),
-                chain: 1 << 90,
-            },
-            None,
-        ),
-        ZabMessage::RepairResponse(
-            MissingBatch {
-                before: Zxid(8),
-                chain: 1 << 90,
-            },
-            Some(RawBatch::copy_of(b"not a batch")),
-        ),
     ]
+}
+
+/// Servers of other releases are peers, so a line of `frames.txt` never changes.
+#[test]
+fn messages_keep_their_bytes() {
+    let pinned: Vec<_> = include_str!("frames.txt").lines().collect();
+    let line = |message| {
+        let frame = EncodedPeerMessage::new(message).to_frame();
+        let hex: String = frame.iter().map(|byte| format!("{byte:02x}")).collect();
+        format!("{:?} {hex}", FrameKind::of(frame[4]).unwrap())
+    };
+    assert_eq!(samples().iter().map(line).collect::<Vec<_>>(), pinned);
+
+    let kinds = (0..=u8::MAX).filter_map(FrameKind::of);
+    for kind in kinds.filter(|kind| kind.owner() == Owner::Zab) {
+        let name = format!("{kind:?} ");
+        assert!(
+            pinned.iter().any(|line| line.starts_with(&name)),
+            "{kind:?} has no sample"
+        );
+    }
 }
 
 #[test]
@@ -188,7 +173,7 @@ fn short_and_long_frames_are_refused() {
             message,
             ZabMessage::SnapshotChunk { .. }
                 | ZabMessage::Append { .. }
-                | ZabMessage::Forward { .. }
+                | ZabMessage::LeaderPriority(_)
                 | ZabMessage::RepairResponse(..)
         );
         for len in 4..bytes.len() - if open_ended { 11 } else { 0 } {
@@ -213,10 +198,19 @@ fn wrong_counts_and_lengths_are_rejected() {
         Err(PeerDecodeError::Length(u32::MAX as usize))
     );
     assert_eq!(frame_len(&[0; 4]), Err(PeerDecodeError::Length(0)));
-    let mut touch = vec![11];
-    touch.extend_from_slice(&[0; 12]);
-    touch.extend_from_slice(&u32::MAX.to_le_bytes());
-    assert_eq!(ZabMessage::decode(&touch), Err(PeerDecodeError::Shape));
+    let watermarks = [16, 0xff, 0xff, 0xff, 0xff];
+    let bad_flag = [43, 0, 0, 0, 0, 2];
+    let half_a_link = [43, 0, 0, 0, 0, 1, 7];
+    let too_many_links = [&[43, 0, 0, 0, 0, 1][..], &vec![7; 2 << 16]].concat();
+    for bad in [
+        &watermarks[..],
+        &bad_flag,
+        &bad_flag[..5],
+        &half_a_link,
+        &too_many_links,
+    ] {
+        assert_eq!(ZabMessage::decode(bad), Err(PeerDecodeError::Shape));
+    }
     assert_eq!(ZabMessage::decode(&[99]), Err(PeerDecodeError::Kind(99)));
 }
 
@@ -276,8 +270,11 @@ fn an_append_with_a_shared_batch_encodes_to_the_same_bytes() {
     assert_eq!(frame_len(&bytes), Ok(Some(bytes.len())));
 }
 
-/// Wire numbers of the message kinds that the property tests generate.
-const KINDS: std::ops::RangeInclusive<u8> = 1..=18;
+/// Generates the wire number of a kind of [`ZabMessage`].
+fn kinds() -> impl Strategy<Value = u8> {
+    let is_own = |byte: &u8| FrameKind::of(*byte).is_some_and(|kind| kind.owner() == Owner::Zab);
+    prop::sample::select((0..=u8::MAX).filter(is_own).collect::<Vec<_>>())
+}
 
 /// Random field values for a message of any kind.
 #[derive(Clone, Debug)]
@@ -299,7 +296,7 @@ fn draw() -> impl Strategy<Value = MessageFields> {
     let numbers = [number(), number(), number(), number()];
     let bytes = prop::collection::vec(any::<u8>(), 1..60);
     (
-        KINDS,
+        kinds(),
         0..12u8,
         any::<[bool; 2]>(),
         numbers,
@@ -417,38 +414,6 @@ impl MessageFields {
                 round: c,
                 full: granted,
             },
-            11 => ZabMessage::Touch {
-                epoch,
-                round: c,
-                sessions: bytes
-                    .iter()
-                    .map(|byte| i64::from(*byte) - (d as i64 >> 1))
-                    .collect(),
-            },
-            12 => ZabMessage::Forward {
-                epoch,
-                boot: b as u32,
-                shard: c as u16,
-                submit: bytes,
-            },
-            13 => {
-                let code = [
-                    ForwardResponseCode::Refused(Code(d as i32)),
-                    ForwardResponseCode::Drop,
-                    ForwardResponseCode::Synced,
-                ][usize::from(self.choice % 3)];
-                let conn = chain as u64;
-                let after = Zxid(cluster as u64);
-                ZabMessage::Answer {
-                    epoch,
-                    boot: b as u32,
-                    shard: c as u16,
-                    conn,
-                    sequence: d as u32,
-                    after,
-                    code,
-                }
-            }
             14 => ZabMessage::StepDown {
                 successor: a as u16,
             },
@@ -474,6 +439,22 @@ impl MessageFields {
                 },
                 granted.then(|| RawBatch::copy_of(bytes)),
             ),
+            19 => ZabMessage::RelayOffer { epoch, on: granted },
+            20 => ZabMessage::RelayedBy {
+                epoch,
+                source: c as u16,
+                member,
+                disk_id: chain,
+            },
+            41 => ZabMessage::LargeRequest,
+            43 => ZabMessage::LeaderPriority(PriorityAnnouncement {
+                priority: a as u32,
+                asks_to_lead: granted,
+                links: bytes[1..]
+                    .iter()
+                    .map(|byte| c as u16 ^ u16::from(*byte))
+                    .collect(),
+            }),
             other => unreachable!("kind {other}"),
         }
     }
@@ -566,7 +547,7 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_are_rejected_or_decode_canonically(fields in prop::collection::vec(any::<u8>(), 0..120), kind in KINDS) {
+    fn random_bytes_are_rejected_or_decode_canonically(fields in prop::collection::vec(any::<u8>(), 0..120), kind in kinds()) {
         refused_or_canonical(&fields);
         refused_or_canonical(&[&[kind], &fields[..]].concat());
     }
