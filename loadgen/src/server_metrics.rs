@@ -4,6 +4,7 @@
 use crate::security::Security;
 use crate::server::Server;
 use falconer_client::blocking::four_letters;
+use falconer_client::blocking::http::HttpTarget;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpStream};
@@ -14,22 +15,13 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Metric values by name.
 pub(crate) type ServerMetrics = BTreeMap<String, f64>;
 
-fn query(server: &Server, security: &Security, request: &[u8]) -> Option<String> {
-    let socket = TcpStream::connect_timeout(&server.address, RESPONSE_TIMEOUT).ok()?;
-    four_letters::query(
-        socket,
-        security.tls.as_ref(),
-        &server.host,
-        request,
-        RESPONSE_TIMEOUT,
-    )
-    .ok()
-}
-
 /// Sends a four-letter command. Returns `None` if the server does not respond or the command is not
 /// whitelisted.
 pub(crate) fn four_letters(server: &Server, security: &Security, word: &str) -> Option<String> {
-    query(server, security, word.as_bytes())
+    let socket = TcpStream::connect_timeout(&server.address, RESPONSE_TIMEOUT).ok()?;
+    let tls = security.tls.as_ref();
+    four_letters::query(socket, tls, &server.host, word.as_bytes(), RESPONSE_TIMEOUT)
+        .ok()
         .filter(|response| !response.contains("not in the whitelist") && !response.is_empty())
 }
 
@@ -45,12 +37,19 @@ pub(crate) fn from_http(server: &Server) -> ServerMetrics {
 }
 
 fn http_get(server: &Server, path: &str) -> Option<String> {
-    let request = format!("GET {path} HTTP/1.0\r\nHost: {server}\r\nConnection: close\r\n\r\n");
-    let response = query(server, &Security::default(), request.as_bytes())?;
-    response
-        .split_once("\r\n\r\n")
-        .filter(|(head, _)| head.split(' ').nth(1) == Some("200"))
-        .map(|(_, body)| body.into())
+    let target = HttpTarget {
+        socket: server.address,
+        host: &server.to_string(),
+        tls: None,
+        connect_timeout: RESPONSE_TIMEOUT,
+        response_timeout: RESPONSE_TIMEOUT,
+        stall_timeout: RESPONSE_TIMEOUT,
+    };
+    let response = target.get(path).ok()?;
+    if response.status() != 200 {
+        return None;
+    }
+    response.into_body().into_text().ok()
 }
 
 /// Returns the admin port of a Falconer server that does not allow `mntr`. It is on the same host,

@@ -194,7 +194,12 @@ impl AdminPort {
                 }
             }
         };
-        HttpClient::new(routes, ports, self.credentials(&auth)?, timeout)
+        Ok(HttpClient::new(
+            routes,
+            ports,
+            self.credentials(&auth)?,
+            timeout,
+        ))
     }
 
     /// For a command that uses only the client port: fails if the user named an admin port of
@@ -270,7 +275,7 @@ pub(crate) fn startup_progress(
         AdminCredentials::Local(Default::default()),
         timeout,
     );
-    http.ok()?.startup_progress()
+    http.startup_progress()
 }
 
 fn discovered(ports: &ClientPorts) -> Vec<AdminRoute> {

@@ -9,7 +9,7 @@ use super::admin_port::{CREDENTIAL_FLAGS, DEFAULT_TIMEOUT, HttpArguments};
 use super::archive::BackupArchive;
 use super::base::BaseSnapshot;
 use super::clock::{ClockOffset, EnsembleClock};
-use super::http_client::AdminServer;
+use super::http_client::{AdminServer, save_body};
 use super::moment::{Moment, PointInTime, now_ms};
 use super::printer::{ChangeEvent, ChangeOrigin, ChangePrinter, NodeValue};
 use super::replay::BackupReplay;
@@ -139,10 +139,8 @@ fn download_log(server: &AdminServer<'_>) -> Result<(BackupArchive, Vec<File>), 
     let download = |route: &str| -> Result<(File, PathBuf), CliError> {
         let (mut file, path) =
             private_files::anonymous().map_err(super::file_error(&std::env::temp_dir()))?;
-        server
-            .get(route)?
-            .save(&mut file, &std::env::temp_dir(), |_| ())
-            .map(|()| (file, path))
+        save_body(server.get(route)?, &mut file, &std::env::temp_dir(), |_| ())?;
+        Ok((file, path))
     };
     let (snapshot, path) = download("/backup/past")?;
     let base = if snapshot.metadata()?.len() > 0 {

@@ -10,32 +10,25 @@ use super::token::{self, LocalToken};
 use crate::error::CliError;
 use falconer_admin::status::ServerStatus;
 use falconer_client::Password;
+use falconer_client::blocking::http::{HttpTarget, ResponseBody};
 use falconer_host::escape::Escaped;
 use falconer_tree::TreeView;
 use falconer_tree::snapshot::SnapshotEncoder;
-use http_body_util::BodyExt;
-use hyper::body::{Body, Bytes, Frame, Incoming};
-use hyper::client::conn::http1;
-use hyper::header::{AUTHORIZATION, HOST};
+use hyper::body::{Body, Bytes, Frame};
+use hyper::header::AUTHORIZATION;
 use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
-use rustls::pki_types::ServerName;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::runtime::Runtime;
-use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
 
 /// Default timeout for the header and for each chunk of a download.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,17 +37,6 @@ const POST_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The prefix of the AdminServer commands, unless the server reports another.
 const DEFAULT_COMMAND_URL: &str = "/commands";
 const CHUNK_BYTES: usize = 256 << 10;
-/// Limit of an error message or a status document.
-const DOCUMENT_BYTES_MAX: u64 = 16 << 20;
-
-struct AdminRequest<'r> {
-    method: Method,
-    path: &'r str,
-    /// The tree to upload as a snapshot.
-    view: Option<Arc<TreeView>>,
-    authorization: Option<&'r str>,
-    timeout: Duration,
-}
 
 /// Request body that encodes a snapshot while it is sent.
 struct SnapshotBody(Option<SnapshotEncoder>);
@@ -103,7 +85,6 @@ pub(super) enum AdminCredentials {
 /// Client of one ensemble. All members hold the same history, so a download can continue on any of
 /// them.
 pub(crate) struct HttpClient {
-    runtime: Runtime,
     routes: Vec<AdminRoute>,
     /// Index of the route that responded last.
     current: Cell<usize>,
@@ -143,12 +124,8 @@ impl HttpClient {
         client_ports: Option<ClientPorts>,
         credentials: AdminCredentials,
         timeout: Duration,
-    ) -> Result<HttpClient, CliError> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        Ok(HttpClient {
-            runtime,
+    ) -> HttpClient {
+        HttpClient {
             routes,
             current: Cell::new(0),
             client_ports,
@@ -156,7 +133,7 @@ impl HttpClient {
             credentials,
             timeout,
             stall_timeout: Cell::new(STALL_TIMEOUT),
-        })
+        }
     }
 
     /// Returns the chroot of `--server`, or an empty string. The admin port ignores it.
@@ -206,14 +183,8 @@ impl HttpClient {
     /// Returns the progress that a starting server gives as the reason why it is not ready.
     pub(super) fn startup_progress(&self) -> Option<String> {
         let port = self.resolve(self.routes.first()?).ok()?;
-        let request = AdminRequest {
-            method: Method::GET,
-            path: "/readyz",
-            view: None,
-            authorization: None,
-            timeout: self.timeout,
-        };
-        let text = read_text(self.reader(self.send(&port, &request).ok()?), &port).ok()?;
+        let response = self.target(&port, self.timeout).get("/readyz").ok()?;
+        let text = response.into_body().into_text().ok()?;
         text.lines()
             .next()
             .filter(|line| line.starts_with("loading data"))
@@ -280,7 +251,7 @@ impl HttpClient {
         &self,
         server: &PinnedServer,
         view: Arc<TreeView>,
-    ) -> Result<ResponseBody<'_>, CliError> {
+    ) -> Result<ResponseBody, CliError> {
         // Another process may have taken the port while the user read the prompt.
         if !is_same_process(&server.status, &self.status(&server.port)?) {
             return Err(CliError::Failed(format!(
@@ -428,20 +399,14 @@ impl HttpClient {
 
     /// Fetches JSON without credentials. Returns `None` if the route does not exist or is not JSON.
     fn document(&self, port: &ResolvedEndpoint, path: &str) -> Result<Option<Value>, CliError> {
-        let response = self.send(
-            port,
-            &AdminRequest {
-                method: Method::GET,
-                path,
-                view: None,
-                authorization: None,
-                timeout: self.timeout,
-            },
-        )?;
+        let response = self
+            .target(port, self.timeout)
+            .get(path)
+            .map_err(|error| port.endpoint.unreachable(&error))?;
         if response.status() == StatusCode::NOT_FOUND {
             return Ok(None);
         }
-        Ok(serde_json::from_str(&read_text(self.body(port, response, false)?, port)?).ok())
+        Ok(serde_json::from_str(&read_text(successful_body(port, response, false)?, port)?).ok())
     }
 
     fn authorized(
@@ -450,7 +415,7 @@ impl HttpClient {
         method: Method,
         path: &str,
         view: Option<Arc<TreeView>>,
-    ) -> Result<ResponseBody<'_>, CliError> {
+    ) -> Result<ResponseBody, CliError> {
         let bearer = |token: String| format!("Bearer {token}");
         let authorization = match &self.credentials {
             AdminCredentials::Given(value) => Some(value.0.clone()),
@@ -466,17 +431,18 @@ impl HttpClient {
         } else {
             self.stall_timeout.get()
         };
-        let response = self.send(
-            port,
-            &AdminRequest {
-                method,
-                path,
-                view,
-                authorization: authorization.as_deref(),
-                timeout,
-            },
-        )?;
-        self.body(port, response, authorization.is_some())
+        let mut head = Request::builder().method(method).uri(path);
+        if let Some(value) = &authorization {
+            head = head.header(AUTHORIZATION, value);
+        }
+        let request = head
+            .body(SnapshotBody(view.map(SnapshotEncoder::new)))
+            .map_err(|error| CliError::Usage(error.to_string()))?;
+        let response = self
+            .target(port, timeout)
+            .send(request)
+            .map_err(|error| port.endpoint.unreachable(&error))?;
+        successful_body(port, response, authorization.is_some())
     }
 
     /// A user who can read the data directory needs no other credentials. With `None`, the server's
@@ -501,89 +467,19 @@ impl HttpClient {
             .and_then(|dir| local.find(port.socket, Path::new(dir))))
     }
 
-    /// Returns the body of a successful response, and turns any other into an error.
-    fn body(
-        &self,
-        port: &ResolvedEndpoint,
-        response: Response<Incoming>,
-        sent_credentials: bool,
-    ) -> Result<ResponseBody<'_>, CliError> {
-        let status = response.status();
-        let body = self.reader(response);
-        if status == StatusCode::OK {
-            return Ok(body);
-        }
-        let text = read_text(body, port)?;
-        let json: Option<Value> = serde_json::from_str(&text).ok();
-        let error = json.as_ref().and_then(|fields| fields["error"].as_str());
-        let why = format!(
-            "{}: {}",
-            port.endpoint.url,
-            Escaped(error.unwrap_or(text.trim()))
-        );
-        Err(match status {
-            StatusCode::UNAUTHORIZED if !sent_credentials => {
-                CliError::Failed(format!("{why} Authenticate with --auth or --token-file"))
-            }
-            StatusCode::GONE => CliError::Gone(why),
-            StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => {
-                CliError::NoServer(why)
-            }
-            _ => CliError::Failed(why),
-        })
-    }
-
-    fn reader(&self, response: Response<Incoming>) -> ResponseBody<'_> {
-        ResponseBody {
-            runtime: &self.runtime,
-            body: response.into_body(),
-            chunk: Bytes::new(),
+    fn target<'p>(&self, port: &'p ResolvedEndpoint, response_timeout: Duration) -> HttpTarget<'p> {
+        HttpTarget {
+            socket: port.socket,
+            host: &port.endpoint.address,
+            tls: port.endpoint.tls.as_ref(),
+            connect_timeout: self.timeout,
+            response_timeout,
             stall_timeout: self.stall_timeout.get(),
         }
     }
-
-    fn send(
-        &self,
-        port: &ResolvedEndpoint,
-        request: &AdminRequest<'_>,
-    ) -> Result<Response<Incoming>, CliError> {
-        let unreachable = |error: &dyn std::fmt::Display| port.endpoint.unreachable(error);
-        let mut head = Request::builder()
-            .method(request.method.clone())
-            .uri(request.path)
-            .header(HOST, &port.endpoint.address);
-        if let Some(value) = request.authorization {
-            head = head.header(AUTHORIZATION, value);
-        }
-        let message = head
-            .body(SnapshotBody(request.view.clone().map(SnapshotEncoder::new)))
-            .map_err(|error| CliError::Usage(error.to_string()))?;
-        let stream = TcpStream::connect_timeout(&port.socket, self.timeout)
-            .map_err(|error| unreachable(&error))?;
-        stream.set_nonblocking(true)?;
-        let response = async {
-            let stream = tokio::net::TcpStream::from_std(stream)?;
-            let Some((config, name)) = &port.endpoint.tls else {
-                return exchange(stream, message)
-                    .await
-                    .map_err(|error| unreachable(&error));
-            };
-            let name = ServerName::try_from(name.clone()).map_err(|error| unreachable(&error))?;
-            let stream = TlsConnector::from(config.clone())
-                .connect(name, stream)
-                .await
-                .map_err(|error| unreachable(&error))?;
-            exchange(stream, message)
-                .await
-                .map_err(|error| unreachable(&error))
-        };
-        self.runtime
-            .block_on(async { timeout(request.timeout, response).await })
-            .unwrap_or_else(|_| Err(unreachable(&"request timed out")))
-    }
 }
 
-impl<'h> AdminServer<'h> {
+impl AdminServer<'_> {
     pub(super) fn url(&self) -> &str {
         &self.port.endpoint.url
     }
@@ -592,7 +488,7 @@ impl<'h> AdminServer<'h> {
         self.http.status(&self.port)
     }
 
-    pub(super) fn get(&self, path: &str) -> Result<ResponseBody<'h>, CliError> {
+    pub(super) fn get(&self, path: &str) -> Result<ResponseBody, CliError> {
         self.http.authorized(&self.port, Method::GET, path, None)
     }
 }
@@ -618,75 +514,58 @@ fn most_useful(first: Option<CliError>, next: CliError) -> CliError {
         .unwrap_or(next)
 }
 
-fn read_text(body: ResponseBody<'_>, port: &ResolvedEndpoint) -> Result<String, CliError> {
-    let mut text = String::new();
-    body.take(DOCUMENT_BYTES_MAX)
-        .read_to_string(&mut text)
-        .map_err(|error| port.endpoint.unreachable(&error))?;
-    Ok(text)
-}
-
-async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    request: Request<SnapshotBody>,
-) -> hyper::Result<Response<Incoming>> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // Connection errors surface when the body is read.
-    tokio::spawn(connection);
-    sender.send_request(request).await
-}
-
-/// A streamed response body.
-pub(super) struct ResponseBody<'o> {
-    runtime: &'o Runtime,
-    body: Incoming,
-    chunk: Bytes,
-    stall_timeout: Duration,
-}
-
-impl ResponseBody<'_> {
-    /// Writes the body to `file`, which errors call `name`. `progress` receives the size of each
-    /// chunk.
-    pub(super) fn save(
-        mut self,
-        file: &mut File,
-        name: &Path,
-        mut progress: impl FnMut(u64),
-    ) -> Result<(), CliError> {
-        let mut chunk = vec![0; CHUNK_BYTES];
-        loop {
-            match self
-                .read(&mut chunk)
-                .map_err(|error| CliError::NoServer(error.to_string()))?
-            {
-                0 => return Ok(()),
-                len => file
-                    .write_all(&chunk[..len])
-                    .map(|()| progress(len as u64))
-                    .map_err(super::file_error(name))?,
-            }
-        }
+/// Returns the body of a successful response, and turns any other into an error.
+fn successful_body(
+    port: &ResolvedEndpoint,
+    response: Response<ResponseBody>,
+    sent_credentials: bool,
+) -> Result<ResponseBody, CliError> {
+    let status = response.status();
+    let body = response.into_body();
+    if status == StatusCode::OK {
+        return Ok(body);
     }
+    let text = read_text(body, port)?;
+    let json: Option<Value> = serde_json::from_str(&text).ok();
+    let error = json.as_ref().and_then(|fields| fields["error"].as_str());
+    let why = format!(
+        "{}: {}",
+        port.endpoint.url,
+        Escaped(error.unwrap_or(text.trim()))
+    );
+    Err(match status {
+        StatusCode::UNAUTHORIZED if !sent_credentials => {
+            CliError::Failed(format!("{why} Authenticate with --auth or --token-file"))
+        }
+        StatusCode::GONE => CliError::Gone(why),
+        StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => CliError::NoServer(why),
+        _ => CliError::Failed(why),
+    })
 }
 
-impl Read for ResponseBody<'_> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        while self.chunk.is_empty() {
-            let next = self
-                .runtime
-                .block_on(async { timeout(self.stall_timeout, self.body.frame()).await });
-            match next.map_err(|_| io::Error::other("the download timed out"))? {
-                None => return Ok(0),
-                Some(Ok(frame)) => self.chunk = frame.into_data().unwrap_or_default(),
-                Some(Err(_)) => {
-                    return Err(io::Error::other(
-                        "the server closed the connection during the download",
-                    ));
-                }
-            }
+fn read_text(body: ResponseBody, port: &ResolvedEndpoint) -> Result<String, CliError> {
+    body.into_text()
+        .map_err(|error| port.endpoint.unreachable(&error))
+}
+
+/// Writes `body` to `file`, which errors call `name`. `progress` receives the size of each chunk.
+pub(super) fn save_body(
+    mut body: ResponseBody,
+    file: &mut File,
+    name: &Path,
+    mut progress: impl FnMut(u64),
+) -> Result<(), CliError> {
+    let mut chunk = vec![0; CHUNK_BYTES];
+    loop {
+        match body
+            .read(&mut chunk)
+            .map_err(|error| CliError::NoServer(error.to_string()))?
+        {
+            0 => return Ok(()),
+            len => file
+                .write_all(&chunk[..len])
+                .map(|()| progress(len as u64))
+                .map_err(super::file_error(name))?,
         }
-        let len = into.len().min(self.chunk.len());
-        into[..len].copy_from_slice(&self.chunk.split_to(len));
-        Ok(len)
     }
 }

@@ -7,7 +7,7 @@ use super::admin_port::{DEFAULT_TIMEOUT, HttpArguments};
 use super::base::{BaseSnapshot, VerifiedBase};
 use super::file_error;
 use super::follow::{self, FollowOptions};
-use super::http_client::{AdminServer, HttpClient};
+use super::http_client::{AdminServer, HttpClient, save_body};
 use super::replaced;
 use super::source::{STATUS_TIMEOUT, confirm_current};
 use crate::error::CliError;
@@ -190,7 +190,7 @@ pub(super) fn download(
     let body = server.get(route)?;
     let (unfinished, mut file) = create_beside(target)?;
     let mut progress = ByteProgress::new("saved", show_progress);
-    body.save(&mut file, target, |bytes| progress.add(bytes))?;
+    save_body(body, &mut file, target, |bytes| progress.add(bytes))?;
     file.sync_all().map_err(file_error(target))?;
     progress = ByteProgress::new("checked", show_progress);
     let base = BaseSnapshot::open(unfinished.path())?;

@@ -5,6 +5,8 @@ pub(crate) mod consumer;
 pub mod dial;
 pub mod error;
 pub mod four_letters;
+#[cfg(feature = "http")]
+pub mod http;
 pub mod login;
 pub mod saved_passwords;
 #[cfg(feature = "clap")]
