@@ -4,19 +4,20 @@
 //!
 //! Changes no system setting. The only file it writes is a temporary one, which it removes.
 
-pub(crate) use falconer_host::disk::durable_writes;
-
 use crate::Exit;
 use crate::output::print;
 use crate::terminal::LineWidth;
-use crate::terminal::table::aligned;
 use clap::Args;
 use falconer_config::Settings;
+use falconer_config::placement::ThreadPlacement;
+use falconer_host::disk::durable_writes;
+use falconer_host::machine::Machine;
 use falconer_host::mounts::mount_of;
 use falconer_host::names::kernel_release;
+use falconer_host::table::aligned;
 use falconer_runtime::probe;
 use falconer_runtime::resources::{ResourcePlan, SystemLimits};
-use falconer_runtime::{EPOLL_COST, Machine, ThreadPlacement, locked_memory};
+use falconer_runtime::{EPOLL_COST, locked_memory};
 use hdrhistogram::Histogram;
 use std::collections::BTreeSet;
 use std::fs;

@@ -2,7 +2,6 @@
 
 use crate::Exit;
 use crate::output::print;
-use crate::terminal::table::aligned;
 use crate::terminal::welcome;
 use clap::Args;
 use falconer_client::Password;
@@ -10,6 +9,7 @@ use falconer_config::placement::ThreadPlacement;
 use falconer_config::{
     ConfigError, ConfigSources, LoadOptions, LoadedSettings, SettingFlag, Settings,
 };
+use falconer_host::table::aligned;
 use falconer_log::superblock::{self, Superblock};
 use falconer_runtime::logging::{self, stderr_line};
 use falconer_runtime::os::files::ReadOnlyDisk;

@@ -4,7 +4,6 @@ pub(crate) mod ensemble_prompt;
 pub(crate) mod input;
 pub(crate) mod interrupt;
 pub(crate) mod progress;
-pub(crate) mod table;
 pub(crate) mod typed_flags;
 pub(crate) mod welcome;
 mod width;

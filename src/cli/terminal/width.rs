@@ -1,7 +1,7 @@
 //! Fits text and tables to the width of the terminal. Output to a pipe or a file has no width and
 //! keeps one line per row or message, because programs parse it.
 
-use super::table::aligned;
+use falconer_host::table::aligned;
 
 /// The number of columns that a line may fill.
 #[derive(Clone, Copy)]
