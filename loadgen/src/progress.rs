@@ -3,42 +3,32 @@
 
 use crate::coordinator::SecondStats;
 use crate::report::{si, us_text};
+use indicatif::{ProgressBar, ProgressState, ProgressStyle};
+use std::fmt;
 use std::io::{IsTerminal, Write};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-const BAR_WIDTH: usize = 30;
-const CLEAR_LINE: &str = "\r\x1b[K";
+/// The resolution of a bar that shows a share.
+const SHARE_STEPS: u64 = 1000;
 
-fn bar(share: f64) -> String {
-    let done = "█".repeat((share * BAR_WIDTH as f64) as usize);
-    format!("{done:░<BAR_WIDTH$}")
-}
-
-struct ProgressBar {
-    label: &'static str,
-    done: u64,
-    total: u64,
-    started: Instant,
-}
-
-impl ProgressBar {
-    fn text(&self, elapsed: Duration) -> String {
-        let share = (self.done as f64 / self.total.max(1) as f64).min(1.0);
-        let left = if self.done > 0 {
-            format!(
-                ", {:.0} s left",
-                elapsed.as_secs_f64() * (1.0 - share) / share
-            )
-        } else {
-            String::new()
-        };
-        format!(
-            "{} {} {} of {}{left}",
-            self.label,
-            bar(share),
-            si(self.done as f64),
-            si(self.total as f64)
+fn bar_style(template: &str) -> ProgressStyle {
+    ProgressStyle::with_template(template)
+        .expect("the template is valid")
+        .progress_chars("█░")
+        .with_key(
+            "steps",
+            |state: &ProgressState, out: &mut dyn fmt::Write| {
+                let total = state.len().unwrap_or(0);
+                let _ = out.write_str(&steps_text(state.pos(), total, state.eta()));
+            },
         )
+}
+
+fn steps_text(done: u64, total: u64, left: Duration) -> String {
+    let steps = format!("{} of {}", si(done as f64), si(total as f64));
+    match done {
+        0 => steps,
+        _ => format!("{steps}, {:.0} s left", left.as_secs_f64()),
     }
 }
 
@@ -46,8 +36,8 @@ impl ProgressBar {
 pub(crate) struct ProgressDisplay {
     shown: bool,
     has_rows: bool,
-    /// Nested bars, outermost first. The last one is shown.
-    bars: Vec<ProgressBar>,
+    /// The bar of the innermost work. It is hidden if there is none.
+    bar: ProgressBar,
 }
 
 impl ProgressDisplay {
@@ -56,52 +46,45 @@ impl ProgressDisplay {
         ProgressDisplay {
             shown: wanted && std::io::stderr().is_terminal(),
             has_rows: false,
-            bars: Vec::new(),
+            bar: ProgressBar::hidden(),
         }
     }
 
-    /// Writes `lines` above the bar.
-    fn draw(&self, lines: &str) {
-        if self.shown {
-            let bar = self
-                .bars
-                .last()
-                .map_or(String::new(), |bar| bar.text(bar.started.elapsed()));
-            // Ignore errors: the terminal may have been closed.
-            let _ = write!(std::io::stderr(), "{CLEAR_LINE}{lines}{bar}");
-        }
-    }
-
-    /// Shows a bar of `total` steps while `work` runs.
+    /// Shows a bar of `total` steps while `work` runs, in place of the current one.
     pub(crate) fn with_bar<T>(
         &mut self,
         label: &'static str,
         total: u64,
         work: impl FnOnce(&mut ProgressDisplay) -> T,
     ) -> T {
-        self.bars.push(ProgressBar {
-            label,
-            done: 0,
-            total,
-            started: Instant::now(),
+        if !self.shown {
+            return work(self);
+        }
+        let inner = ProgressBar::new(total)
+            .with_style(bar_style("{prefix} {bar:30} {steps}"))
+            .with_prefix(label);
+        let outer = std::mem::replace(&mut self.bar, inner);
+        let result = outer.suspend(|| {
+            self.bar.tick();
+            let result = work(self);
+            self.bar.finish_and_clear();
+            result
         });
-        self.draw("");
-        let result = work(self);
-        self.bars.pop();
-        self.draw("");
+        self.bar = outer;
         result
     }
 
     pub(crate) fn advance(&mut self, steps: u64) {
-        if let Some(bar) = self.bars.last_mut() {
-            bar.done += steps;
-        }
-        self.draw("");
+        self.bar.inc(steps);
     }
 
-    /// Prints the result of one of several runs.
+    /// Prints the result of one of several runs, above the bar.
     pub(crate) fn note(&self, text: &str) {
-        self.draw(&format!("{text}\n"));
+        if self.shown {
+            // `ProgressBar::println` would end the line with padding instead of a line break.
+            // Ignore errors: the terminal may have been closed.
+            let _ = self.bar.suspend(|| writeln!(std::io::stderr(), "{text}"));
+        }
     }
 
     /// Like [`ProgressDisplay::note`], but also without a terminal.
@@ -111,20 +94,6 @@ impl ProgressDisplay {
         } else {
             crate::output::warn(text)
         }
-    }
-
-    /// Shows how far a long command is. A terminal has only the latest status, with a bar for
-    /// `share`, until [`ProgressDisplay::clear`]. Elsewhere each status is a line.
-    pub(crate) fn status(&self, share: f64, brief: &str, detail: &str) {
-        if self.shown {
-            self.draw(&format!("{} {brief}", bar(share)));
-        } else {
-            crate::output::warn(format_args!("{brief}{detail}"));
-        }
-    }
-
-    pub(crate) fn clear(&self) {
-        self.draw("");
     }
 
     /// Prints the stats of a completed second.
@@ -155,31 +124,34 @@ impl ProgressDisplay {
     }
 }
 
+/// Shows how far a long command is. A terminal has only the latest status, until this is dropped.
+/// Elsewhere each status is a line.
+pub(crate) struct StatusLine(ProgressBar);
+
+impl StatusLine {
+    pub(crate) fn new() -> StatusLine {
+        StatusLine(ProgressBar::new(SHARE_STEPS).with_style(bar_style("{bar:30} {wide_msg}")))
+    }
+
+    /// A terminal shows a bar for `share` instead of `detail`.
+    pub(crate) fn show(&self, share: f64, brief: &str, detail: &str) {
+        if self.0.is_hidden() {
+            crate::output::warn(format_args!("{brief}{detail}"));
+        } else {
+            self.0.set_position((share * SHARE_STEPS as f64) as u64);
+            self.0.set_message(brief.to_owned());
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_bar_estimates_the_time_left() {
-        let bar = |done| {
-            ProgressBar {
-                label: "setup",
-                done,
-                total: 30_000,
-                started: Instant::now(),
-            }
-            .text(Duration::from_secs(4))
-        };
-        assert_eq!(
-            bar(10_000),
-            format!(
-                "setup {}{} 10.0k of 30.0k, 8 s left",
-                "█".repeat(10),
-                "░".repeat(20)
-            )
-        );
-        assert!(
-            bar(0).ends_with("░ 0 of 30.0k") && bar(40_000).ends_with("█ 40.0k of 30.0k, 0 s left")
-        );
+    fn a_bar_shows_the_time_left_after_its_first_step() {
+        let text = |done| steps_text(done, 30_000, Duration::from_secs(8));
+        assert_eq!(text(10_000), "10.0k of 30.0k, 8 s left");
+        assert_eq!(text(0), "0 of 30.0k");
     }
 }

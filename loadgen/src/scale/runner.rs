@@ -6,7 +6,7 @@ use super::shards::SHARDS_KEY;
 use crate::args::{LoadArgs, LocalArgs};
 use crate::local::LocalBench;
 use crate::plan::PlanError;
-use crate::progress::ProgressDisplay;
+use crate::progress::StatusLine;
 use crate::server_metrics::io_backend;
 use crate::spec::WorkloadSpec;
 use std::time::Instant;
@@ -16,7 +16,7 @@ pub(super) struct Runner<'a> {
     workloads: &'a [(String, WorkloadSpec)],
     flags: &'a LoadArgs,
     machine: Machine,
-    live: ProgressDisplay,
+    live: StatusLine,
     started: Instant,
     done: usize,
     /// The most runs that the command may still turn out to need in all.
@@ -30,9 +30,9 @@ impl<'a> Runner<'a> {
         workloads: &'a [(String, WorkloadSpec)],
         flags: &'a LoadArgs,
     ) -> Runner<'a> {
-        let live = ProgressDisplay::new(true);
+        let live = StatusLine::new();
         let disk = if options.restart.is_none() {
-            live.status(0.0, "measuring the disk", "");
+            live.show(0.0, "measuring the disk", "");
             Disk::of(&options.dir)
         } else {
             Disk::default()
@@ -76,7 +76,6 @@ impl<'a> Runner<'a> {
 
     /// Removes the progress display.
     pub(super) fn finish(self) -> Machine {
-        self.live.clear();
         self.machine
     }
 
@@ -141,6 +140,6 @@ impl<'a> Runner<'a> {
             rate_text(run.ops_per_s, 3),
             run.limited_by.kind.name()
         );
-        self.live.status(share, &brief, &detail);
+        self.live.show(share, &brief, &detail);
     }
 }

@@ -3,10 +3,38 @@
 
 use super::interrupt::DeferredSignals;
 use crate::error::CliError;
-use std::io::{IsTerminal, Write};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::time::{Duration, Instant};
 
-const SHOW_EVERY: Duration = Duration::from_millis(200);
+/// A shorter operation shows no progress.
+const SHOW_AFTER: Duration = Duration::from_millis(200);
+const REFRESH_HZ: u8 = 5;
+
+/// A line with a count, which disappears when it is dropped.
+struct ProgressLine {
+    bar: ProgressBar,
+    /// `None` once the line is shown, or if it never will be.
+    show_at: Option<Instant>,
+}
+
+impl ProgressLine {
+    /// The line is the count followed by `suffix`.
+    fn new(suffix: String, show: bool) -> ProgressLine {
+        let style = ProgressStyle::with_template("{pos} {msg}").expect("the template is valid");
+        ProgressLine {
+            bar: ProgressBar::hidden().with_style(style).with_message(suffix),
+            show_at: show.then(|| Instant::now() + SHOW_AFTER),
+        }
+    }
+
+    fn set(&mut self, count: u64) {
+        if self.show_at.take_if(|at| *at <= Instant::now()).is_some() {
+            self.bar
+                .set_draw_target(ProgressDrawTarget::stderr_with_hz(REFRESH_HZ));
+        }
+        self.bar.set_position(count);
+    }
+}
 
 /// Counts processed nodes. While it exists, SIGINT and SIGTERM stop the operation only between
 /// steps.
@@ -14,24 +42,21 @@ pub(crate) struct NodeProgress {
     /// Past participle for messages, such as "deleted".
     done_what: &'static str,
     done: u64,
-    /// 0 if unknown.
-    total: u64,
-    terminal: bool,
-    shown: Option<Instant>,
-    started: Instant,
+    line: ProgressLine,
     signals: DeferredSignals,
 }
 
 impl NodeProgress {
+    /// `total` is 0 if it is unknown.
     pub(crate) fn new(done_what: &'static str, total: u64) -> NodeProgress {
-        let terminal = std::io::stderr().is_terminal();
+        let suffix = match total {
+            0 => format!("nodes {done_what}"),
+            _ => format!("of {total} nodes {done_what}"),
+        };
         NodeProgress {
             done_what,
             done: 0,
-            total,
-            terminal,
-            shown: None,
-            started: Instant::now(),
+            line: ProgressLine::new(suffix, true),
             signals: DeferredSignals::new(),
         }
     }
@@ -45,22 +70,7 @@ impl NodeProgress {
     pub(crate) fn add(&mut self, nodes: usize) -> Result<(), CliError> {
         self.count(nodes);
         self.signals.check()?;
-        let since = self.shown.unwrap_or(self.started);
-        if self.terminal && since.elapsed() >= SHOW_EVERY {
-            self.shown = Some(Instant::now());
-            let of = if self.total > 0 {
-                format!(" of {}", self.total)
-            } else {
-                String::new()
-            };
-            // Progress output is best effort.
-            let _ = write!(
-                std::io::stderr(),
-                "\r{}{of} nodes {} ",
-                self.done,
-                self.done_what
-            );
-        }
+        self.line.set(self.done);
         Ok(())
     }
 
@@ -81,57 +91,24 @@ impl NodeProgress {
     }
 }
 
-impl Drop for NodeProgress {
-    fn drop(&mut self) {
-        if self.shown.is_some() {
-            let _ = write!(std::io::stderr(), "\r\x1b[K");
-        }
-    }
-}
-
 /// Counts processed bytes. Does not handle Ctrl-C.
 pub(crate) struct ByteProgress {
-    done_what: &'static str,
     done: u64,
-    terminal: bool,
-    shown: Instant,
-    has_shown: bool,
+    line: ProgressLine,
 }
 
 impl ByteProgress {
     /// Progress is displayed only if `show` is true and standard error is a terminal.
-    pub(crate) fn new(done_what: &'static str, show: bool) -> ByteProgress {
-        let terminal = show && std::io::stderr().is_terminal();
+    pub(crate) fn new(done_what: &str, show: bool) -> ByteProgress {
         ByteProgress {
-            done_what,
             done: 0,
-            terminal,
-            shown: Instant::now(),
-            has_shown: false,
+            line: ProgressLine::new(format!("MiB {done_what}"), show),
         }
     }
 
     pub(crate) fn add(&mut self, bytes: u64) {
         self.done += bytes;
-        if self.terminal && self.shown.elapsed() >= SHOW_EVERY {
-            self.shown = Instant::now();
-            self.has_shown = true;
-            // Progress output is best effort.
-            let _ = write!(
-                std::io::stderr(),
-                "\r{} MiB {} ",
-                self.done >> 20,
-                self.done_what
-            );
-        }
-    }
-}
-
-impl Drop for ByteProgress {
-    fn drop(&mut self) {
-        if self.has_shown {
-            let _ = write!(std::io::stderr(), "\r\x1b[K");
-        }
+        self.line.set(self.done >> 20);
     }
 }
 
