@@ -4,6 +4,8 @@
 //! The false positive rate is at most 5% however many measures are compared. Differences below 2%
 //! are ignored.
 
+use statrs::distribution::{ContinuousCDF, StudentsT};
+
 /// Maximum probability of reporting any difference between identical services.
 const FALSE_POSITIVE_RATE: f64 = 0.05;
 /// Smallest relative difference that is reported.
@@ -47,38 +49,8 @@ impl Ratio {
 
 /// Returns the two-sided critical value of Student's t for `probability`.
 fn critical_t(freedom: usize, probability: f64) -> f64 {
-    let mut low = 0.0;
-    let mut high = 1e6;
-    for _ in 0..80 {
-        let middle = (low + high) / 2.0;
-        if 1.0 - within(middle, freedom) > probability {
-            low = middle
-        } else {
-            high = middle
-        }
-    }
-    high
-}
-
-/// Returns the probability that Student's t lies between -t and t (Abramowitz and Stegun, 26.7.3
-/// and 26.7.4).
-fn within(t: f64, freedom: usize) -> f64 {
-    let angle = (t / (freedom as f64).sqrt()).atan();
-    let (sine, cosine) = angle.sin_cos();
-    let is_odd = freedom % 2 == 1;
-    let mut power = usize::from(is_odd);
-    let mut term = cosine.powi(power as i32);
-    let mut sum = if freedom == 1 { 0.0 } else { term };
-    while power + 2 < freedom {
-        term *= (power + 1) as f64 / (power + 2) as f64 * cosine * cosine;
-        sum += term;
-        power += 2;
-    }
-    if is_odd {
-        (angle + sine * sum) * std::f64::consts::FRAC_2_PI
-    } else {
-        sine * sum
-    }
+    let distribution = StudentsT::new(0.0, 1.0, freedom as f64).expect("`freedom` is positive");
+    distribution.inverse_cdf(1.0 - probability / 2.0)
 }
 
 #[cfg(test)]
@@ -96,6 +68,7 @@ mod tests {
             (4, 0.05, 2.776),
             (7, 0.01, 3.499),
             (30, 0.05, 2.042),
+            (1, 0.001, 636.619),
         ] {
             assert!(
                 (critical_t(freedom, probability) - t).abs() < 0.001,
