@@ -1,7 +1,7 @@
 //! Line and bar charts as inline SVG, coloured by the page's stylesheet. A chart with fewer than
 //! two points is omitted.
 
-use std::fmt::Write;
+use maud::{Markup, html};
 
 const WIDTH: f64 = 1000.0;
 const HEIGHT: f64 = 290.0;
@@ -90,11 +90,14 @@ fn nice_step(range: f64) -> f64 {
         .unwrap_or(raw)
 }
 
-pub(crate) fn escape(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
-        .replace('"', "&quot;")
+/// Formats a coordinate.
+fn tenths(value: f64) -> String {
+    format!("{value:.1}")
+}
+
+/// Returns the class that gives a series its colour.
+fn series_class(number: usize) -> String {
+    format!("s{}", number % COLOURS)
 }
 
 /// Maps scaled values to SVG coordinates.
@@ -114,8 +117,8 @@ impl PlotArea {
 }
 
 impl Chart<'_> {
-    /// Renders the chart, or an empty string if it has fewer than two points.
-    pub(crate) fn svg(&self) -> String {
+    /// Renders the chart, or nothing if it has fewer than two points.
+    pub(crate) fn svg(&self) -> Markup {
         let x = self.x.0;
         let y = self.y.0;
         let placed: Vec<Vec<(f64, f64)>> = self
@@ -129,29 +132,32 @@ impl Chart<'_> {
             })
             .collect();
         if placed.iter().flatten().count() < 2 {
-            return String::new();
+            return Markup::default();
         }
         let frame = self.frame(&placed);
-        let mut out = format!("<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\">");
-        self.grid(&mut out, &frame);
-        for (number, points) in placed.iter().enumerate() {
-            let path: Vec<String> = points
-                .iter()
-                .map(|(at, value)| format!("{:.1},{:.1}", frame.px(*at), frame.py(*value)))
-                .collect();
-            let _ = write!(
-                out,
-                "<polyline class=\"s{}\" points=\"{}\"/>",
-                number % COLOURS,
-                path.join(" ")
-            );
-        }
-        self.marked(&mut out, &frame);
-        legend(
-            &mut out,
-            &self.lines.iter().map(|line| line.name).collect::<Vec<_>>(),
-        );
-        out + "</svg>"
+        let path = |points: &[(f64, f64)]| {
+            let point = |(at, value): &_| format!("{:.1},{:.1}", frame.px(*at), frame.py(*value));
+            points.iter().map(point).collect::<Vec<_>>().join(" ")
+        };
+        let names: Vec<&str> = self.lines.iter().map(|line| line.name).collect();
+        canvas(html! {
+            (grid(&frame, self.y))
+            @for (at, label) in x.marks(frame.x.0, frame.x.1, self.x.1) {
+                (x_label(frame.px(at), &label))
+            }
+            @for (number, points) in placed.iter().enumerate() {
+                polyline class=(series_class(number)) points=(path(points)) {}
+            }
+            @for (at, label) in &self.events {
+                (event_line(frame.px(x.place(*at)), label))
+            }
+            @for (label, limit) in &self.limits {
+                @let at = frame.py(y.place(*limit));
+                (horizontal_line("limit", at))
+                text class="limit" x=(LEFT + 6.0) y=(tenths(at - 6.0)) { (label) }
+            }
+            (legend(&names))
+        })
     }
 
     fn frame(&self, placed: &[Vec<(f64, f64)>]) -> PlotArea {
@@ -169,149 +175,96 @@ impl Chart<'_> {
         };
         PlotArea { x, y }
     }
+}
 
-    fn grid(&self, out: &mut String, frame: &PlotArea) {
-        for (at, text) in self.y.0.marks(frame.y.0, frame.y.1, self.y.1) {
-            let at = frame.py(at);
-            let right = WIDTH - RIGHT;
-            let _ = write!(
-                out,
-                "<line class=\"grid\" x1=\"{LEFT}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>"
-            );
-            let _ = write!(
-                out,
-                "<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{text}</text>",
-                LEFT - 8.0,
-                at + 4.0
-            );
-        }
-        for (at, text) in self.x.0.marks(frame.x.0, frame.x.1, self.x.1) {
-            let _ = write!(
-                out,
-                "<text x=\"{:.1}\" y=\"{}\" text-anchor=\"middle\">{text}</text>",
-                frame.px(at),
-                HEIGHT - 6.0
-            );
-        }
-    }
+fn canvas(content: Markup) -> Markup {
+    html! { svg viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } role="img" { (content) } }
+}
 
-    /// Draws events as vertical lines and limits as horizontal lines, with labels.
-    fn marked(&self, out: &mut String, frame: &PlotArea) {
-        for (at, text) in &self.events {
-            let at = frame.px(self.x.0.place(*at));
-            let _ = write!(
-                out,
-                "<line class=\"event\" x1=\"{at:.1}\" x2=\"{at:.1}\" y1=\"{TOP}\" y2=\"{}\">",
-                HEIGHT - BOTTOM
-            );
-            let _ = write!(out, "<title>{}</title></line>", escape(text));
-            // Put the label on the side with more space.
-            let (label_x, anchor) = if at > WIDTH * 0.6 {
-                (at - 6.0, "end")
-            } else {
-                (at + 6.0, "start")
-            };
-            let short: String = text.chars().take(60).collect();
-            let _ = write!(
-                out,
-                "<text class=\"event\" x=\"{label_x:.1}\" y=\"{}\" text-anchor=\"{anchor}\">{}</text>",
-                TOP + 11.0,
-                escape(&short)
-            );
-        }
-        for (text, limit) in &self.limits {
-            let at = frame.py(self.y.0.place(*limit));
-            let right = WIDTH - RIGHT;
-            let _ = write!(
-                out,
-                "<line class=\"limit\" x1=\"{LEFT}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>"
-            );
-            let _ = write!(
-                out,
-                "<text class=\"limit\" x=\"{}\" y=\"{:.1}\">{}</text>",
-                LEFT + 6.0,
-                at - 6.0,
-                escape(text)
-            );
+/// Draws the ticks of the y axis as labelled lines.
+fn grid(frame: &PlotArea, (scale, format): Axis) -> Markup {
+    html! {
+        @for (at, label) in scale.marks(frame.y.0, frame.y.1, format) {
+            @let at = frame.py(at);
+            (horizontal_line("grid", at))
+            text x=(LEFT - 8.0) y=(tenths(at + 4.0)) text-anchor="end" { (label) }
         }
     }
 }
 
+fn horizontal_line(class: &str, y: f64) -> Markup {
+    html! { line class=(class) x1=(LEFT) x2=(WIDTH - RIGHT) y1=(tenths(y)) y2=(tenths(y)) {} }
+}
+
+fn x_label(x: f64, label: &str) -> Markup {
+    html! { text x=(tenths(x)) y=(HEIGHT - 6.0) text-anchor="middle" { (label) } }
+}
+
+/// Draws an event as a labelled vertical line.
+fn event_line(x: f64, label: &str) -> Markup {
+    // Put the label on the side with more space.
+    let (label_x, anchor) = if x > WIDTH * 0.6 {
+        (x - 6.0, "end")
+    } else {
+        (x + 6.0, "start")
+    };
+    let short: String = label.chars().take(60).collect();
+    html! {
+        line class="event" x1=(tenths(x)) x2=(tenths(x)) y1=(TOP) y2=(HEIGHT - BOTTOM) {
+            title { (label) }
+        }
+        text class="event" x=(tenths(label_x)) y=(TOP + 11.0) text-anchor=(anchor) { (short) }
+    }
+}
+
 /// Renders grouped bars. Each group has a label and one percentage per name.
-pub(crate) fn bars(names: &[&str], groups: &[(String, Vec<f64>)]) -> String {
+pub(crate) fn bars(names: &[&str], groups: &[(String, Vec<f64>)]) -> Markup {
     let most = groups
         .iter()
         .flat_map(|(_, values)| values)
         .copied()
         .fold(0.0, f64::max);
     if groups.len() < 2 || most <= 0.0 {
-        return String::new();
+        return Markup::default();
     }
-    let mut out = format!("<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\">");
     let room = (WIDTH - LEFT - RIGHT) / groups.len() as f64;
     let top = nice_step(most * 5.0);
     let frame = PlotArea {
         x: (0.0, 1.0),
         y: (0.0, top),
     };
-    for (at, text) in Scale::Linear.marks(0.0, top, |percent| format!("{percent:.0} %")) {
-        let at = frame.py(at);
-        let right = WIDTH - RIGHT;
-        let _ = write!(
-            out,
-            "<line class=\"grid\" x1=\"{LEFT}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>"
-        );
-        let _ = write!(
-            out,
-            "<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{text}</text>",
-            LEFT - 8.0,
-            at + 4.0
-        );
-    }
     let width = (room * 0.8 / names.len() as f64).min(60.0);
     // Skip labels so that they do not overlap.
     let every = groups.len().div_ceil(14);
-    for (number, (text, values)) in groups.iter().enumerate() {
-        let middle = LEFT + room * (number as f64 + 0.5);
-        for (side, value) in values.iter().enumerate() {
-            let x = middle + width * (side as f64 - values.len() as f64 / 2.0);
-            let y = frame.py(*value);
-            let _ = write!(
-                out,
-                "<rect class=\"s{}\" x=\"{x:.1}\" y=\"{y:.1}\" width=\"{:.1}\" height=\"{:.1}\" rx=\"2\">",
-                side % COLOURS,
-                width - 2.0,
-                HEIGHT - BOTTOM - y
-            );
-            let _ = write!(out, "<title>up to {text}: {value:.2} %</title></rect>");
+    canvas(html! {
+        (grid(&frame, (Scale::Linear, |percent| format!("{percent:.0} %"))))
+        @for (number, (label, values)) in groups.iter().enumerate() {
+            @let middle = LEFT + room * (number as f64 + 0.5);
+            @for (side, value) in values.iter().enumerate() {
+                @let x = middle + width * (side as f64 - values.len() as f64 / 2.0);
+                @let y = frame.py(*value);
+                rect class=(series_class(side)) x=(tenths(x)) y=(tenths(y))
+                    width=(tenths(width - 2.0)) height=(tenths(HEIGHT - BOTTOM - y)) rx="2" {
+                    title { (format!("up to {label}: {value:.2} %")) }
+                }
+            }
+            @if number % every == 0 { (x_label(middle, label)) }
         }
-        if number % every == 0 {
-            let _ = write!(
-                out,
-                "<text x=\"{middle:.1}\" y=\"{}\" text-anchor=\"middle\">{text}</text>",
-                HEIGHT - 6.0
-            );
-        }
-    }
-    legend(&mut out, if names.len() > 1 { names } else { &[] });
-    out + "</svg>"
+        @if names.len() > 1 { (legend(names)) }
+    })
 }
 
-fn legend(out: &mut String, names: &[&str]) {
-    let mut at = LEFT;
-    for (number, name) in names.iter().enumerate() {
-        let _ = write!(
-            out,
-            "<rect class=\"s{}\" x=\"{at:.0}\" y=\"8\" width=\"12\" height=\"4\" rx=\"2\"/>",
-            number % COLOURS
-        );
-        let _ = write!(
-            out,
-            "<text x=\"{:.0}\" y=\"14\">{}</text>",
-            at + 18.0,
-            escape(name)
-        );
-        at += 42.0 + 7.0 * name.chars().count() as f64;
+fn legend(names: &[&str]) -> Markup {
+    let starts = names.iter().scan(LEFT, |next, name| {
+        let start = *next;
+        *next += 42.0 + 7.0 * name.chars().count() as f64;
+        Some(start)
+    });
+    html! {
+        @for (number, (name, x)) in names.iter().zip(starts).enumerate() {
+            rect class=(series_class(number)) x=(x) y="8" width="12" height="4" rx="2" {}
+            text x=(x + 18.0) y="14" { (name) }
+        }
     }
 }
 
@@ -354,7 +307,8 @@ mod tests {
             events: Vec::new(),
             limits: vec![("p99<1ms".into(), 1000.0)],
         }
-        .svg();
+        .svg()
+        .into_string();
         assert!(
             svg.contains("p99&lt;1ms") && !svg.contains("y1=\"-"),
             "{svg}"

@@ -1,11 +1,11 @@
 //! A self-contained HTML report: summary, charts and tables. It has no scripts and loads no
 //! external resources.
 
-use super::chart::{Axis, Chart, ChartSeries, Scale, bars, escape};
+use super::chart::{Axis, Chart, ChartSeries, Scale, bars};
 use super::compare::{self, SideReports};
 use super::{Bottleneck, CurvePoint, Limit, Report, curve_rows, qualified, si, us_text};
 use crate::coordinator::SecondStats;
-use std::fmt::Write;
+use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 const STYLE: &str = include_str!("page.css");
 /// Threads that used less of a core are not listed.
@@ -31,16 +31,32 @@ const SECONDS: Axis = (Scale::Linear, second_mark);
 
 /// Renders the report of one run.
 pub(crate) fn html(report: &Report) -> String {
-    let mut body = String::new();
-    summary(&mut body, report);
-    recorded_latency(&mut body, report);
-    let plain = |lines, x, y| Chart {
+    let body = html! {
+        (summary(report))
+        (recorded_latency(report))
+        (by_offered_rate(report))
+        (over_time(report))
+        (latency_distribution(report))
+        (operations(report))
+        (thread_utilization(report))
+        (thread_costs(report))
+        (server_metrics(report))
+        (environment(report))
+    };
+    page(&report.scenario, body)
+}
+
+fn plain_chart(lines: Vec<ChartSeries<'_>>, x: Axis, y: Axis) -> Chart<'_> {
+    Chart {
         lines,
         x,
         y,
         events: Vec::new(),
         limits: Vec::new(),
-    };
+    }
+}
+
+fn by_offered_rate(report: &Report) -> Markup {
     let curve = |value: fn(&CurvePoint) -> f64| {
         report
             .curve
@@ -62,25 +78,17 @@ pub(crate) fn html(report: &Report) -> String {
             points: curve(|point| point.p999_us),
         },
     ];
-    section(
-        &mut body,
-        "Latency by offered rate",
-        &Chart {
-            limits: report.curve_limits.clone(),
-            ..plain(lines, COUNT, LATENCY)
-        }
-        .svg(),
-    );
-    section(
-        &mut body,
-        "Rates tested",
-        &if report.curve.is_empty() {
-            String::new()
-        } else {
-            table(&curve_rows(report))
-        },
-    );
-    over_time(&mut body, report);
+    let chart = Chart {
+        limits: report.curve_limits.clone(),
+        ..plain_chart(lines, COUNT, LATENCY)
+    };
+    html! {
+        (section("Latency by offered rate", &chart.svg()))
+        (table_section("Rates tested", &curve_rows(report)))
+    }
+}
+
+fn latency_distribution(report: &Report) -> Markup {
     let mut lines = vec![ChartSeries {
         name: "response",
         points: below_all(&report.spectrum),
@@ -91,11 +99,6 @@ pub(crate) fn html(report: &Report) -> String {
             points: below_all(&report.service_spectrum),
         });
     }
-    section(
-        &mut body,
-        "Latency by percentile",
-        &plain(lines, SHARE, LATENCY).svg(),
-    );
     let total = report
         .bars
         .iter()
@@ -107,20 +110,14 @@ pub(crate) fn html(report: &Report) -> String {
         .iter()
         .map(|(upper_us, count)| (us_text(*upper_us), vec![100.0 * *count as f64 / total]))
         .collect();
-    section(
-        &mut body,
-        "Latency histogram",
-        &bars(&["operations"], &groups),
-    );
-    operations(&mut body, report);
-    threads(&mut body, report);
-    server_metrics(&mut body, report);
-    environment(&mut body, report);
-    page(&report.scenario, &body)
+    html! {
+        (section("Latency by percentile", &plain_chart(lines, SHARE, LATENCY).svg()))
+        (section("Latency histogram", &bars(&["operations"], &groups)))
+    }
 }
 
-/// Writes the headline result, the bottleneck and any errors.
-fn summary(body: &mut String, report: &Report) {
+/// Renders the headline result, the bottleneck and any errors.
+fn summary(report: &Report) -> Markup {
     let rate = si(report.ops_per_s);
     let headline = match &report.all {
         Some(_) if !report.curve.is_empty() => {
@@ -135,33 +132,10 @@ fn summary(body: &mut String, report: &Report) {
     let headline = report
         .wrong_headline()
         .unwrap_or_else(|| qualified(headline, report.unreliable_because()));
-    let _ = write!(
-        body,
-        "<p class=\"quiet\">{}</p><h1>{}</h1>",
-        escape(&report.title),
-        escape(&headline)
-    );
-    if !report.is_clean() {
-        *body += "<p>The figures below are not comparable with those of a correct server.</p>";
-    }
-    error_list(body, &report.examples);
-    if let Some(replay) = &report.replay {
-        let _ = write!(body, "<p>{replay}.</p>");
-    }
     // An invalid run has its own notice below.
     let is_shown = |limit: &Bottleneck| {
         report.is_clean() && (limit.kind != Limit::Generator || report.generator.invalid.is_empty())
     };
-    if let Some(limit) = report.limited_by().filter(is_shown) {
-        let _ = write!(body, "<p>Limited by {}.</p>", escape(&limit.to_string()));
-    }
-    if let Some(replay) = &report.replay {
-        let _ = write!(
-            body,
-            "<p class=\"quiet\">{}</p>",
-            escape(&replay.fidelity())
-        );
-    }
     let invalid = report
         .generator
         .invalid
@@ -173,9 +147,26 @@ fn summary(body: &mut String, report: &Report) {
             report.unanswered
         )
     });
-    for text in invalid.chain(unanswered).chain(report.ended_early.clone()) {
-        let _ = write!(body, "<p class=\"bad\">{}</p>", escape(&text));
+    html! {
+        p.quiet { (report.title) }
+        h1 { (headline) }
+        @if !report.is_clean() {
+            p { "The figures below are not comparable with those of a correct server." }
+        }
+        (error_list(&report.examples))
+        @if let Some(replay) = &report.replay { p { (replay) "." } }
+        @if let Some(limit) = report.limited_by().filter(is_shown) {
+            p { "Limited by " (limit) "." }
+        }
+        @if let Some(replay) = &report.replay { p.quiet { (replay.fidelity()) } }
+        @for text in invalid.chain(unanswered).chain(report.ended_early.clone()) {
+            p.bad { (text) }
+        }
+        (tiles(report))
     }
+}
+
+fn tiles(report: &Report) -> Markup {
     let latencies = report.all.iter().flat_map(|all| {
         [
             ("p50", all.p50_us),
@@ -184,7 +175,7 @@ fn summary(body: &mut String, report: &Report) {
             ("max", all.max_us),
         ]
     });
-    let mut tiles = vec![("operations per second", rate)];
+    let mut tiles = vec![("operations per second", si(report.ops_per_s))];
     tiles.extend(latencies.map(|(name, us)| (name, us_text(us))));
     tiles.push(("longest stall", us_text(report.longest_stall_ms * 1000.0)));
     tiles.extend(
@@ -192,23 +183,24 @@ fn summary(body: &mut String, report: &Report) {
             .server_cpu_us_per_op
             .map(|us| ("server CPU per operation", format!("{us:.1} us"))),
     );
-    let tiles: String = tiles
-        .into_iter()
-        .map(|(name, value)| format!("<div><b>{value}</b><span>{name}</span></div>"))
-        .collect();
-    let _ = write!(body, "<div class=\"tiles\">{tiles}</div>");
-}
-
-fn error_list(body: &mut String, examples: &[String]) {
-    if !examples.is_empty() {
-        let lines: Vec<String> = examples.iter().map(|example| escape(example)).collect();
-        let _ = write!(body, "<p class=\"bad\">{}</p>", lines.join("<br>"));
+    html! {
+        div.tiles {
+            @for (name, value) in tiles { div { b { (value) } span { (name) } } }
+        }
     }
 }
 
-fn recorded_latency(body: &mut String, report: &Report) {
+fn error_list(examples: &[String]) -> Markup {
+    html! {
+        @if let Some((first, others)) = examples.split_first() {
+            p.bad { (first) @for example in others { br; (example) } }
+        }
+    }
+}
+
+fn recorded_latency(report: &Report) -> Markup {
     let Some((recorded, replayed)) = report.recorded_and_replayed() else {
-        return;
+        return Markup::default();
     };
     let mut rows = vec![
         ["", "p50", "p90", "p99", "p99.9", "max"]
@@ -219,10 +211,10 @@ fn recorded_latency(body: &mut String, report: &Report) {
         let times = [l.p50_us, l.p90_us, l.p99_us, l.p999_us, l.max_us].map(us_text);
         rows.push([vec![name.into()], times.to_vec()].concat());
     }
-    section(body, "Time from request to response", &table(&rows));
+    table_section("Time from request to response", &rows)
 }
 
-fn over_time(body: &mut String, report: &Report) {
+fn over_time(report: &Report) -> Markup {
     let series = |value: fn(&SecondStats) -> f64| {
         report
             .rows
@@ -237,11 +229,8 @@ fn over_time(body: &mut String, report: &Report) {
         .collect();
     let chart = |lines, y| {
         Chart {
-            lines,
-            x: SECONDS,
-            y,
             events: events.clone(),
-            limits: Vec::new(),
+            ..plain_chart(lines, SECONDS, y)
         }
         .svg()
     };
@@ -249,8 +238,6 @@ fn over_time(body: &mut String, report: &Report) {
         name: "operations per second",
         points: series(|row| row.ops as f64),
     }];
-    section(body, "Throughput over time", &chart(operations, COUNT));
-
     let latencies = vec![
         ChartSeries {
             name: "p50",
@@ -265,10 +252,13 @@ fn over_time(body: &mut String, report: &Report) {
             points: series(|row| row.max_us),
         },
     ];
-    section(body, "Latency over time", &chart(latencies, LATENCY));
+    html! {
+        (section("Throughput over time", &chart(operations, COUNT)))
+        (section("Latency over time", &chart(latencies, LATENCY)))
+    }
 }
 
-fn operations(body: &mut String, report: &Report) {
+fn operations(report: &Report) -> Markup {
     let mut rows = vec![
         ["operation", "count", "p50", "p90", "p99", "p99.9", "max"]
             .map(str::to_string)
@@ -283,13 +273,14 @@ fn operations(body: &mut String, report: &Report) {
         let times = [l.p50_us, l.p90_us, l.p99_us, l.p999_us, l.max_us].map(us_text);
         rows.push([vec![name.clone(), si(l.ops as f64)], times.to_vec()].concat());
     }
-    if rows.len() > 1 {
-        section(body, "By operation and server", &table(&rows));
-    }
+    table_section("By operation and server", &rows)
 }
 
-fn threads(body: &mut String, report: &Report) {
-    let percent = |value: f64| format!("{value:.0} %");
+fn percent(value: f64) -> String {
+    format!("{value:.0} %")
+}
+
+fn thread_utilization(report: &Report) -> Markup {
     let mut rows = vec![
         ["thread", "utilization", "running", "waiting for a core"]
             .map(String::from)
@@ -312,9 +303,10 @@ fn threads(body: &mut String, report: &Report) {
             String::new(),
         ]
     }));
-    if rows.len() > 1 {
-        section(body, "Server utilization", &table(&rows));
-    }
+    table_section("Server utilization", &rows)
+}
+
+fn thread_costs(report: &Report) -> Markup {
     let mut rows = vec![
         ["thread", "CPU time per operation", "share of one core"]
             .map(String::from)
@@ -331,62 +323,38 @@ fn threads(body: &mut String, report: &Report) {
             percent(thread.cpu_percent),
         ]
     }));
-    if rows.len() > 1 {
-        section(body, "Server CPU time by thread", &table(&rows));
-    }
+    table_section("Server CPU time by thread", &rows)
 }
 
 /// Lists the server metrics that changed during the run.
-fn server_metrics(body: &mut String, report: &Report) {
-    for (server, metrics) in &report.server_figures {
+fn server_metrics(report: &Report) -> Markup {
+    let servers = report.server_figures.iter().map(|(server, metrics)| {
         let changed = metrics.iter().filter(|(_, (start, end))| start != end);
-        let rows: Vec<Vec<String>> = changed
-            .map(|(name, (start, end))| vec![name.clone(), start.to_string(), end.to_string()])
-            .collect();
-        if !rows.is_empty() {
-            let head = vec!["metric".to_string(), "before".into(), "after".into()];
-            let _ = write!(
-                body,
-                "<section><details><summary>Metrics of {}</summary>",
-                escape(server)
-            );
-            let _ = write!(
-                body,
-                "{}</details></section>",
-                table(&[vec![head], rows].concat())
-            );
+        let mut rows = vec![["metric", "before", "after"].map(String::from).to_vec()];
+        rows.extend(
+            changed
+                .map(|(name, (start, end))| vec![name.clone(), start.to_string(), end.to_string()]),
+        );
+        (server, rows)
+    });
+    html! {
+        @for (server, rows) in servers.filter(|(_, rows)| rows.len() > 1) {
+            section { details { summary { "Metrics of " (server) } (table(&rows)) } }
         }
     }
 }
 
-fn environment(body: &mut String, report: &Report) {
+fn environment(report: &Report) -> Markup {
     let header = serde_json::to_string_pretty(&report.header).expect("strings and numbers only");
-    let _ = write!(
-        body,
-        "<section><details><summary>Command and environment</summary><pre>{}</pre></details></section>",
-        escape(&header)
-    );
+    html! { section { details { summary { "Command and environment" } pre { (header) } } } }
 }
 
 /// Renders a comparison: the result, overlaid latency percentiles and each round's throughput.
 pub(crate) fn compare_html(sides: &[SideReports]) -> String {
-    let mut body = format!("<p class=\"quiet\">{}</p>", escape(&title_of(sides)));
-    for verdict in &compare::verdicts(sides) {
-        body += &format!("<h1>{}</h1>", escape(verdict));
-    }
-    error_list(&mut body, &compare::wrong_examples(sides));
-    for note in compare::replay_notes(sides) {
-        body += &format!("<p>{}</p>", escape(&note));
-    }
     let rows: Vec<Vec<String>> = compare::rows(sides)
         .into_iter()
         .map(|row| row.into_iter().map(|cell| cell.replace("**", "")).collect())
         .collect();
-    section(
-        &mut body,
-        "Medians (min to max) and ratios (confidence interval)",
-        &table(&rows),
-    );
     let medians: Vec<Report> = sides
         .iter()
         .map(|side| Report::median(side.reports.clone()))
@@ -408,31 +376,12 @@ pub(crate) fn compare_html(sides: &[SideReports]) -> String {
             name,
             points: below_all(&report.spectrum),
         });
-    let chart = |lines, x, y| {
-        Chart {
-            lines,
-            x,
-            y,
-            events: Vec::new(),
-            limits: Vec::new(),
-        }
-        .svg()
-    };
-    section(
-        &mut body,
-        "Latency by percentile, in the round with the median throughput",
-        &chart(spectra.collect(), SHARE, LATENCY),
-    );
+    let by_percentile = plain_chart(spectra.collect(), SHARE, LATENCY);
     let names: Vec<&str> = sides.iter().map(|side| side.name.as_str()).collect();
     let groups: Vec<_> = compare::distribution(sides)
         .into_iter()
         .map(|(upper_us, shares)| (us_text(upper_us), shares))
         .collect();
-    section(
-        &mut body,
-        "Latency histogram of all rounds",
-        &bars(&names, &groups),
-    );
     let rounds = |side: &SideReports| {
         side.reports
             .iter()
@@ -447,15 +396,23 @@ pub(crate) fn compare_html(sides: &[SideReports]) -> String {
             points: rounds(side),
         })
         .collect();
-    section(
-        &mut body,
-        "Operations per second by round",
-        &chart(lines, (Scale::Linear, whole_mark), COUNT),
-    );
-    if let Some(report) = medians.first() {
-        environment(&mut body, report);
-    }
-    page(&title_of(sides), &body)
+    let by_round = plain_chart(lines, (Scale::Linear, whole_mark), COUNT);
+    let title = title_of(sides);
+    let body = html! {
+        p.quiet { (title) }
+        @for verdict in compare::verdicts(sides) { h1 { (verdict) } }
+        (error_list(&compare::wrong_examples(sides)))
+        @for note in compare::replay_notes(sides) { p { (note) } }
+        (section("Medians (min to max) and ratios (confidence interval)", &table(&rows)))
+        (section(
+            "Latency by percentile, in the round with the median throughput",
+            &by_percentile.svg(),
+        ))
+        (section("Latency histogram of all rounds", &bars(&names, &groups)))
+        (section("Operations per second by round", &by_round.svg()))
+        @if let Some(report) = medians.first() { (environment(report)) }
+    };
+    page(&title, body)
 }
 
 fn title_of(sides: &[SideReports]) -> String {
@@ -484,33 +441,39 @@ fn below_all(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
 }
 
 /// Renders a table whose first row is the header.
-pub(crate) fn table(rows: &[Vec<String>]) -> String {
-    let cells = |row: &[String], tag: &str| {
-        row.iter()
-            .map(|cell| format!("<{tag}>{}", escape(cell)))
-            .collect::<String>()
-    };
-    let rows = rows
-        .iter()
-        .enumerate()
-        .map(|(at, row)| format!("<tr>{}", cells(row, if at == 0 { "th" } else { "td" })));
-    format!("<table>{}</table>", rows.collect::<String>())
-}
-
-pub(crate) fn page(title: &str, body: &str) -> String {
-    let title = escape(title);
-    format!(
-        "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><meta name=\"viewport\" \
-         content=\"width=device-width\"><title>{title}</title><style>{STYLE}</style><body>\
-         {body}</body></html>\n"
-    )
-}
-
-/// Writes a section, unless its content is empty.
-pub(crate) fn section(body: &mut String, heading: &str, content: &str) {
-    if !content.is_empty() {
-        let _ = write!(body, "<section><h2>{heading}</h2>{content}</section>");
+pub(crate) fn table(rows: &[Vec<String>]) -> Markup {
+    html! {
+        @if let Some((header, body)) = rows.split_first() {
+            table {
+                tr { @for cell in header { th { (cell) } } }
+                @for row in body { tr { @for cell in row { td { (cell) } } } }
+            }
+        }
     }
+}
+
+/// Renders a section with a table, unless that has only its header.
+fn table_section(heading: &str, rows: &[Vec<String>]) -> Markup {
+    html! { @if rows.len() > 1 { (section(heading, &table(rows))) } }
+}
+
+pub(crate) fn page(title: &str, body: Markup) -> String {
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            meta charset="utf-8";
+            meta name="viewport" content="width=device-width";
+            title { (title) }
+            style { (PreEscaped(STYLE)) }
+            body { (body) }
+        }
+    };
+    page.into_string() + "\n"
+}
+
+/// Renders a section, unless its content is empty.
+pub(crate) fn section(heading: &str, content: &Markup) -> Markup {
+    html! { @if !content.0.is_empty() { section { h2 { (heading) } (content) } } }
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! A report as a list of blocks, and its forms as Markdown and as HTML.
 
-use crate::report::chart::escape;
 use crate::report::html::{page, section, table};
 use falconer_host::table::markdown_table;
+use maud::{Markup, html};
 
 /// A part of a report. Text may have code between backticks.
 pub(super) enum Block {
@@ -15,7 +15,7 @@ pub(super) enum Block {
     /// The first row is the header.
     Table(Vec<Vec<String>>),
     /// A caption and an SVG, which only the HTML has.
-    Chart(&'static str, String),
+    Chart(&'static str, Markup),
 }
 
 impl Block {
@@ -40,34 +40,33 @@ pub(super) fn markdown(blocks: &[Block]) -> String {
 }
 
 pub(super) fn html(blocks: &[Block]) -> String {
-    let mut body = String::new();
-    for block in blocks {
-        match block {
-            Block::Title(text) => body += &format!("<h1>{}</h1>", inline(text)),
-            Block::Heading(text) => body += &format!("<h2 class=\"part\">{}</h2>", inline(text)),
-            Block::Text(text) => body += &format!("<p class=\"text\">{}</p>", inline(text)),
-            Block::List(items) => body += &format!("<ul><li>{}</ul>", joined(items, "<li>")),
-            Block::Note(lines) => {
-                body += &format!("<p class=\"text quiet\">{}</p>", joined(lines, "<br>"));
+    let body = html! {
+        @for block in blocks {
+            @match block {
+                Block::Title(text) => h1 { (inline(text)) },
+                Block::Heading(text) => h2.part { (inline(text)) },
+                Block::Text(text) => p.text { (inline(text)) },
+                Block::List(items) => ul { @for item in items { li { (inline(item)) } } },
+                Block::Note(lines) => p.text.quiet {
+                    @for (at, line) in lines.iter().enumerate() {
+                        @if at > 0 { br; }
+                        (inline(line))
+                    }
+                },
+                Block::Table(rows) => section { (table(rows)) },
+                Block::Chart(caption, svg) => (section(caption, svg)),
             }
-            Block::Table(rows) => body += &format!("<section>{}</section>", table(rows)),
-            Block::Chart(caption, svg) => section(&mut body, caption, svg),
+        }
+    };
+    page("falconer-loadgen scale", body)
+}
+
+fn inline(text: &str) -> Markup {
+    html! {
+        @for (at, part) in text.split('`').enumerate() {
+            @if at % 2 == 0 { (part) } @else { code { (part) } }
         }
     }
-    page("falconer-loadgen scale", &body)
-}
-
-fn joined(lines: &[String], tag: &str) -> String {
-    let lines: Vec<String> = lines.iter().map(|line| inline(line)).collect();
-    lines.join(tag)
-}
-
-fn inline(text: &str) -> String {
-    let part = |(at, part): (usize, &str)| match at % 2 {
-        0 => escape(part),
-        _ => format!("<code>{}</code>", escape(part)),
-    };
-    text.split('`').enumerate().map(part).collect()
 }
 
 #[cfg(test)]
@@ -78,13 +77,13 @@ mod tests {
     fn only_the_html_has_charts_and_it_escapes_text() {
         let blocks = [
             Block::Title("<script>".into()),
-            Block::Chart("Rates", "<svg></svg>".into()),
+            Block::Chart("Rates", html! { svg {} }),
             Block::List(vec!["run `a<b`".into(), "wait".into()]),
         ];
         assert_eq!(markdown(&blocks), "# <script>\n\n* run `a<b`\n* wait\n");
 
         let page = html(&blocks);
         assert!(page.contains("<svg>") && !page.contains("<script>"));
-        assert!(page.contains("<li>run <code>a&lt;b</code><li>wait"));
+        assert!(page.contains("<li>run <code>a&lt;b</code></li><li>wait"));
     }
 }
