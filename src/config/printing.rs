@@ -8,14 +8,9 @@ impl Settings {
     /// Returns the settings as loadable TOML. Secrets are omitted, with a comment saying whether
     /// they are set, because this text ends up in logs and bug reports.
     pub fn to_toml(&self) -> String {
-        self.to_toml_of(|_| true)
-    }
-
-    /// Like [`Settings::to_toml`], for the keys that `is_wanted` accepts.
-    pub(crate) fn to_toml_of(&self, is_wanted: impl Fn(&str) -> bool) -> String {
         let mut text = String::new();
         let mut open_section = "";
-        for setting in SETTINGS.iter().filter(|setting| is_wanted(setting.key)) {
+        for setting in SETTINGS {
             let (section, key) = setting
                 .key
                 .split_once('.')
@@ -26,12 +21,7 @@ impl Settings {
                 open_section = section;
             }
             let state = setting.field.state(self);
-            // Loading this default as a value would limit the log of a large tree.
-            let is_implicit = setting.key == "data.snapshot_log_kb"
-                && !self.data.has_log_limit
-                && self.data.snapshot_log_kb > 0;
             text += &match state.toml {
-                Some(_) if is_implicit => format!("# {key} is not set\n"),
                 Some(value) => format!("{key} = {value}\n"),
                 None if state.is_set => format!("# {key} is set\n"),
                 None => format!("# {key} is not set\n"),

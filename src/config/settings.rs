@@ -281,7 +281,7 @@ declare_settings! {
         /// Amount of log, in KiB, after which the next snapshot starts at the latest. If it is not
         /// set, or 0, the log of a large tree grows to about the size of its snapshot.
         #[zoo = "snapSizeLimitInKb"]
-        snapshot_log_kb: u64 = 4 << 20, number(0, 1 << 40);
+        snapshot_log_kb: Option<u64> = None, optional_number(1 << 40);
         /// Number of snapshots to keep. The server deletes older snapshots and the log that only
         /// they need.
         #[zoo = "autopurge.snapRetainCount"]
@@ -290,9 +290,6 @@ declare_settings! {
         /// tree gets longer pauses. 0: no periodic scrubs, and no digest comparisons with other
         /// servers.
         scrub_interval_ms: u64 = 10_000, number(0, 86_400_000);
-    } derived {
-        /// `snapshot_log_kb` is set and not 0. Only then does it limit the log of a large tree.
-        has_log_limit: bool = false;
     }
 
     /// Replication within an ensemble. A standalone server ignores these settings.

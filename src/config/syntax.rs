@@ -19,7 +19,8 @@ pub(crate) enum Syntax<T> {
         min: u64,
         max: u64,
         from: fn(u64) -> T,
-        to: fn(&T) -> u64,
+        /// Returns `None` for an unset value.
+        to: fn(&T) -> Option<u64>,
     },
     Switch {
         from: fn(bool) -> T,
@@ -118,7 +119,7 @@ impl<T> Syntax<T> {
 
     pub(crate) fn state(&self, value: &T) -> SettingState {
         let toml = match self {
-            Syntax::Number { to, .. } => Some(to(value).to_string()),
+            Syntax::Number { to, .. } => to(value).map(|number| number.to_string()),
             Syntax::Switch { to, .. } => Some(to(value).to_string()),
             Syntax::Text { show, .. } => {
                 show(value).map(|text| toml::Value::String(text).to_string())
@@ -144,7 +145,17 @@ pub(crate) const fn number<T: Copy + TryFrom<u64> + TryInto<u64>>(min: u64, max:
         min,
         max,
         from: |number| T::try_from(number).ok().expect("the range fits the type"),
-        to: |&value| value.try_into().ok().expect("the type is unsigned"),
+        to: |&value| Some(value.try_into().ok().expect("the type is unsigned")),
+    }
+}
+
+/// An integer up to `max`, without a default.
+pub(crate) const fn optional_number(max: u64) -> Syntax<Option<u64>> {
+    Syntax::Number {
+        min: 0,
+        max,
+        from: Some,
+        to: |&value| value,
     }
 }
 
@@ -154,7 +165,7 @@ pub(crate) const fn number_or_auto(max: u64) -> Syntax<Option<usize>> {
         min: 0,
         max,
         from: |number| (number > 0).then_some(number as usize),
-        to: |value| value.unwrap_or(0) as u64,
+        to: |value| Some(value.unwrap_or(0) as u64),
     }
 }
 
@@ -163,7 +174,7 @@ pub(crate) const BACKLOG: Syntax<u32> = Syntax::Number {
     min: 0,
     max: 65535,
     from: |number| if number == 0 { 50 } else { number as u32 },
-    to: |&value| value.into(),
+    to: |&value| Some(value.into()),
 };
 
 pub(crate) const SWITCH: Syntax<bool> = Syntax::Switch {

@@ -282,8 +282,6 @@ impl ConfigBuilder {
             );
             self.warn(what);
         }
-        self.config.data.has_log_limit =
-            self.has_source("data.snapshot_log_kb") && self.config.data.snapshot_log_kb > 0;
         if self.config.features.skip_acl {
             self.warn(format!(
                 "{} (skipACL): ACLs are not enforced; every client can read and change every node",

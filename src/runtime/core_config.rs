@@ -262,19 +262,13 @@ const LOG_SPACE_DIVISOR: u64 = 8;
 pub(crate) fn log_config(config: &Settings) -> LogConfig {
     let room_bytes = sys::room(&config.data.log_dir).map_or(0, |(_, total_bytes)| total_bytes);
     let defaults = LogConfig::default();
-    let payload_bytes = match config.data.snapshot_log_kb {
-        0 => defaults.snapshot_payload_bytes,
-        kib => defaults
-            .snapshot_payload_bytes
-            .min(kib.saturating_mul(1024)),
+    let payload_bytes_max = match config.data.snapshot_log_kb {
+        None | Some(0) => u64::MAX,
+        Some(kib) => kib.saturating_mul(1024),
     };
     LogConfig {
-        snapshot_payload_bytes: payload_bytes,
-        payload_bytes_max: if config.data.has_log_limit {
-            config.data.snapshot_log_kb.saturating_mul(1024)
-        } else {
-            u64::MAX
-        },
+        snapshot_payload_bytes: defaults.snapshot_payload_bytes.min(payload_bytes_max),
+        payload_bytes_max,
         snapshot_txns: u64::from(config.data.snapshot_txns),
         snapshots_retained: config.data.snapshots_retained as usize,
         slots_for_fallback: (room_bytes / LOG_SPACE_DIVISOR / SEGMENT_BYTES as u64)

@@ -190,7 +190,7 @@ fn all_keys_of_a_zoo_cfg_with_and_without_prefix() {
             config.data.snapshot_log_kb,
             config.data.snapshots_retained
         ),
-        (10, 11, 13)
+        (10, Some(11), 13)
     );
     assert_eq!(
         (
