@@ -2,13 +2,13 @@
 //! these over several keys, some of which have a meaning only in combination.
 
 use crate::builder::ConfigBuilder;
-use crate::error::{ConfigError, ConfigLocation};
-use crate::jaas::{BadJaas, JaasSection, KerberosService, ServerLogins};
 use crate::settings::SaslSection;
-use crate::text_file::read;
 use crate::values::parse_list;
 use falconer_auth::principals::PrincipalMapper;
+use falconer_client::config::error::{ConfigError, ConfigLocation};
+use falconer_client::config::jaas::{BadJaas, JaasSection, KerberosService, ServerLogins};
 use falconer_client::config::password::is_open;
+use falconer_client::config::text_file::read;
 use falconer_host::user::{own_uid, user_name};
 use std::collections::BTreeMap;
 use std::path::Path;

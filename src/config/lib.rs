@@ -46,18 +46,12 @@ pub mod zoo_reference;
 mod zoo_values;
 
 pub use choices::{IoRuntime, LogFormat, Pinning, PipelinePlacement};
-pub use ensemble::EnsembleConfig;
-pub use ensemble::MembershipPath;
-pub use error::ConfigError;
-pub use falconer_client::config::jaas;
-pub use falconer_client::config::password::is_open;
-pub use jaas::SaslLogin;
+pub use ensemble::{EnsembleConfig, MembershipPath};
+pub use falconer_client::config::error::ConfigError;
 pub use keeper::{KeeperFiles, find_keeper_data};
 pub use links::LinkFiles;
 pub use load::{ConfigSources, LoadOptions, LoadedSettings, SettingFlag, load, load_with};
-pub use properties::java_properties;
-pub use settings::*;
-pub use text_file::{is_toml, read};
-pub use tls::{TlsFiles, TlsSettings};
-
-use falconer_client::config::{error, properties, text_file, tls};
+pub use settings::{
+    AdminSection, AuditSection, DataSection, KeeperSection, LearnersSection, LimitsSection,
+    SETTINGS, SaslSection, Settings, TuningSection,
+};

@@ -3,7 +3,7 @@
 //!
 //! A change of the affinity alone is an operator's decision. It is reported and left in place.
 
-use crate::os::cgroup;
+use falconer_host::cgroup;
 use falconer_host::cpu_list::cpu_list;
 
 use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};

@@ -45,17 +45,12 @@ mod tls_layer;
 mod zk_learners;
 
 pub use channel::{commit_ring, mesh};
-pub use falconer_config::placement::ThreadPlacement;
-pub use lifecycle::StartError;
-pub use os::machine::Machine;
+pub use lifecycle::{StartError, restart_with};
 pub use os::sys::{
-    Waker, die_with_parent, hash_seed, locked_memory, raise_open_files, send_signal,
-    use_small_pages,
+    Waker, hash_seed, is_open_elsewhere, locked_memory, send_signal, use_small_pages,
 };
 pub use peer::{driver as peers, links};
+pub use preload::PreparedData;
 pub use probe::{EPOLL_COST, probe};
-pub use start::{Endpoints, ServeOptions, serve};
-pub use {
-    lifecycle::restart_with, os::sys::is_open_elsewhere, preload::PreparedData,
-    start::prepare_process, start::signals::handle_signals,
-};
+pub use start::signals::handle_signals;
+pub use start::{Endpoints, ServeOptions, prepare_process, serve};

@@ -413,7 +413,7 @@ impl fmt::Display for ResourcePlan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Machine;
+    use falconer_host::machine::Machine;
 
     const AMPLE: SystemLimits = SystemLimits {
         descriptors: 100_000,

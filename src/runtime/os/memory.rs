@@ -1,8 +1,9 @@
 //! Measures this process's memory use and limit, and returns free memory to the system. A value
 //! that the kernel does not report is 0.
 
-use super::{cgroup, sys};
+use super::sys;
 use falconer_core::shard::MemoryMeter;
+use falconer_host::cgroup;
 use falconer_host::memory::AvailableMemory;
 use falconer_tree::{self as tree, PrefaultTask};
 use procfs::FromRead;

@@ -1,5 +1,5 @@
-//! Thin wrappers around Linux: system calls, files, listening sockets, memory, CPU topology and
-//! systemd notifications.
+//! Thin wrappers around Linux: system calls, files, listening sockets, memory and systemd
+//! notifications.
 
 pub(crate) mod abort;
 pub mod files;
@@ -8,5 +8,4 @@ pub(crate) mod memory;
 pub(crate) mod readiness;
 pub(crate) mod sys;
 
-pub(crate) use falconer_host::{cgroup, machine};
 pub use listener::{ReservedPort, bind_tcp};

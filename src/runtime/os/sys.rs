@@ -4,7 +4,6 @@
 pub(crate) use falconer_host::process::{
     allowed_cpus, background_cpus, confine_background_threads, cpu_set, stay_on,
 };
-pub use falconer_host::process::{die_with_parent, raise_open_files};
 
 use procfs::process::Process;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -496,7 +495,7 @@ mod tests {
         })
         .join()
         .unwrap();
-        let now = raise_open_files();
+        let now = falconer_host::process::raise_open_files();
         assert_eq!(open_files().soft, now);
         assert!(locked_memory().soft <= locked_memory().hard);
     }

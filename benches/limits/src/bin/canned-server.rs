@@ -27,7 +27,7 @@ struct Options {
 
 fn main() -> io::Result<()> {
     let options = Options::parse();
-    falconer_runtime::raise_open_files();
+    falconer_host::process::raise_open_files();
     let listener = TcpListener::bind(("127.0.0.1", options.port))?;
     eprintln!("canned-server: answering on {}", listener.local_addr()?);
     let host = if options.epoll {

@@ -41,7 +41,7 @@ struct Options {
 
 fn main() -> io::Result<()> {
     let options = Options::parse();
-    falconer_runtime::raise_open_files();
+    falconer_host::process::raise_open_files();
     let log = GroupLog::new(LogFile::create(&options.dir)?);
     let log = match (options.lead, options.follow) {
         (Some(port), _) => Replica::lead(log, port, options.followers)?,
