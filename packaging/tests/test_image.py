@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 
+import leak_probe
 import pytest
 from containers import ROOT, Container, address, http_get, issue_certificate
 from kazoo.client import KazooClient
@@ -43,17 +44,16 @@ def test_defaults(tmp_path):
 
 
 def test_nothing_leaks_to_other_hosts_or_users():
-    variables = environment(ZOOKEEPER_SSL_KEYSTORE_PASSWORD="planted", ZOO_4LW_COMMANDS_WHITELIST="*", FALCONER_PEER_SECRET="planted" * 5)
+    password = leak_probe.PASSWORD
+    variables = environment(ZOOKEEPER_SSL_KEYSTORE_PASSWORD=password, ZOO_4LW_COMMANDS_WHITELIST="*", FALCONER_PEER_SECRET=password * 5)
     server = Container(1, variables).wait_until_serving()
-    server.execute("zkCli.sh", "create", "/open", "planted")
-    assert server.execute("curl", "-fs", "localhost:8080/api/node?path=/open").stdout
-    for route in ("node", "children", "size", "feed"):
-        assert http_get(1, 8080, f"/api/{route}?path=/open") is None
+    other = Container(2, command=["sleep", "infinity"])
 
-    commands = ("configuration", "initial_configuration", "system_properties", "environment")
-    shown = [http_get(1, 8080, f"/commands/{command}") for command in commands]
-    shown += [server.log(), server.execute("sh", "-c", "cat /proc/[0-9]*/cmdline").stdout]
-    assert "planted" not in "".join(shown)
+    def shell(container):
+        return lambda script: container.execute("bash", "-c", f"exec 2>&1; {script}", check=False).stdout
+
+    leak_probe.check(shell(server), shell(other), address(1))
+    assert password not in server.log()
     assert server.execute("stat", "-c", "%a", "/conf/zoo.cfg").stdout == "640\n"
     assert mode(server) == "Mode: standalone"
 

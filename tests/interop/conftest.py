@@ -13,6 +13,8 @@ from pathlib import Path
 import pytest
 
 sys.path[:0] = [str(Path(__file__).parent), str(Path(__file__).parent / "support")]
+# For leak_probe.
+sys.path.append(str(Path(__file__).parents[2] / "packaging/tests"))
 pytest.register_assert_rewrite("admission", "bit_flips", "command_line", "feed_consumer", "feed_stream", "loadgen_runs", "migrations")
 pytest.register_assert_rewrite("procedures", "server_lists", "takeover_steps")
 

@@ -2,10 +2,15 @@
 
 import os
 import secrets
+import sys
+from pathlib import Path
 
 import pytest
 from namespace import Namespace
 from writer import Writer
+
+# For leak_probe.
+sys.path.append(str(Path(__file__).parents[1]))
 
 
 @pytest.fixture
