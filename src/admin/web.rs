@@ -8,6 +8,7 @@ use super::commands::{self, AdminCommand};
 use super::metrics;
 use super::stats::ServerStats;
 use super::status::ServerStatus;
+use falconer_config::fourletter::STATUS;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
 use percent_encoding::percent_decode_str;
@@ -137,7 +138,8 @@ impl Page {
     /// it needs no stats.
     pub fn question(&self) -> Option<([u8; 4], Box<[u8]>)> {
         let word = match self {
-            Page::Ready | Page::Status => *b"srvr",
+            Page::Ready => *b"srvr",
+            Page::Status => STATUS,
             Page::Metrics => *b"mntr",
             Page::Command { command, argument } => {
                 return Some((command.word, Box::new(argument.to_be_bytes())));

@@ -45,6 +45,7 @@ use falconer_tree::TreeView;
 use falconer_wire::operation::Operation;
 use falconer_zab::priority::LeadershipMove;
 use serde::de::DeserializeOwned;
+use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
@@ -260,11 +261,13 @@ impl AdminHandler {
             }
             _ => {}
         }
-        // A command that is not allowed must have no side effects, and costs as little as `ruok`.
-        let mut stats = if allowed.allows(word) && word != *b"ruok" {
-            self.collect_stats(word, argument)
-        } else {
-            ServerStats::default()
+        let mut stats = match &word {
+            b"ruok" => ServerStats::default(),
+            // A command that is not allowed must have no side effects.
+            _ if !allowed.allows(word) => ServerStats::default(),
+            // Health checks send these often, and their text shows none of the details.
+            b"srvr" | b"stat" | b"isro" => self.summarize(word, &self.reports(word)),
+            _ => self.collect_stats(word, argument),
         };
         if self.enforces_authentication {
             stats.hide_namespaces();
@@ -300,6 +303,10 @@ impl AdminHandler {
     fn collect_stats(&mut self, word: [u8; 4], argument: &[u8]) -> ServerStats {
         if let (b"stmk", Some(mask)) = (&word, argument.first_chunk()) {
             self.trace_mask = i64::from_be_bytes(*mask);
+        }
+        // A status decides whether a server may stop, so it must show a file that was just deleted.
+        if word == fourletter::STATUS {
+            self.disk.wait_for_file_check();
         }
         let reports = self.reports(word);
         let mut stats = self.aggregate(word, &reports);
@@ -369,13 +376,41 @@ impl AdminHandler {
         self.last_reports = reports;
     }
 
+    /// Returns the complete stats: the summary, the latency histograms, and what the kernel knows.
     fn aggregate(&mut self, word: [u8; 4], reports: &[CoreReport]) -> ServerStats {
-        let pipeline = reports
-            .iter()
-            .find(|r| r.core == self.server.pipeline)
-            .or(reports.first())
-            .cloned()
-            .unwrap_or_default();
+        let summary = self.summarize(word, reports);
+        let pipeline = self.pipeline_report(reports);
+        let now_ms = summary.uptime_ms;
+        let totals = totals(reports, &pipeline);
+        let dirs = self.disk.directories();
+        let used_bytes: Vec<u64> = dirs.iter().map(|dir| dir.used_bytes()).collect();
+        ServerStats {
+            windows: self.history.windows(now_ms, &totals),
+            totals,
+            disks: disk_usage(&dirs, &used_bytes),
+            memory: MemoryUsage {
+                used_bytes: memory::used_bytes(),
+                total_bytes: self.server.plan.memory_bytes,
+            },
+            resources: self.resources(&pipeline, now_ms),
+            open_files: self.open_files.count(summary.connection_count, now_ms),
+            open_files_max: sys::open_files().soft,
+            data_dir_bytes: used_bytes[0],
+            log_dir_bytes: used_bytes[dirs.len() - 1],
+            last_snapshot: last_snapshot(&dirs[0]),
+            ..summary
+        }
+    }
+
+    fn pipeline_report<'r>(&self, reports: &'r [CoreReport]) -> Cow<'r, CoreReport> {
+        let own = reports.iter().find(|r| r.core == self.server.pipeline);
+        own.or(reports.first())
+            .map_or_else(Cow::default, Cow::Borrowed)
+    }
+
+    /// Returns the stats without those that [`AdminHandler::aggregate`] adds. Reads no file.
+    fn summarize(&self, word: [u8; 4], reports: &[CoreReport]) -> ServerStats {
+        let pipeline = self.pipeline_report(reports);
         let sum = |of: fn(&CoreReport) -> u64| reports.iter().map(of).sum::<u64>();
         let mut latency = Latency::default();
         let mut counters = ShardCounters::default();
@@ -386,7 +421,6 @@ impl AdminHandler {
             response_sizes.merge(stats.response_sizes);
         }
         let now = self.server.now();
-        let totals = totals(reports, &pipeline);
         let (loading, loading_text) = self.server.progress.report().unzip();
         let reads_only =
             self.reads_without_leader && !self.server.is_serving() && loading.is_none();
@@ -395,14 +429,10 @@ impl AdminHandler {
             Some(replication) => replication.mode,
             None => ServerMode::Standalone,
         };
-        let dirs = self.disk.directories();
-        let used_bytes: Vec<u64> = dirs.iter().map(|dir| dir.used_bytes()).collect();
         let changes = self.disk.file_changes();
         let has_started = self.server.ready.load(Ordering::Acquire);
         let serving = self.server.is_ready() || reads_only;
         let certificates = self.certificate_lives(now.wall_ms);
-        let connection_count = sum(|r| r.stats.connections);
-        let open_files = self.open_files.count(connection_count, now.ms);
         ServerStats {
             serving,
             started_unix_s: self.started_unix_s,
@@ -418,7 +448,7 @@ impl AdminHandler {
             latency,
             packets_received: sum(|r| r.stats.received),
             packets_sent: sum(|r| r.stats.sent()),
-            connection_count,
+            connection_count: sum(|r| r.stats.connections),
             connections: reports
                 .iter()
                 .flat_map(|r| r.connections.iter().cloned())
@@ -481,8 +511,6 @@ impl AdminHandler {
             watched_paths: sum(|r| r.watched_paths),
             uptime_ms: now.ms,
             now_ms: now.wall_ms,
-            windows: self.history.windows(now.ms, &totals),
-            totals,
             namespaces: self.heaviest.namespaces().clone(),
             quota_refusals: pipeline.quota_refusals.clone(),
             watchers: NodeWatchers::default(),
@@ -499,18 +527,7 @@ impl AdminHandler {
                         .map(watch_usage),
                 )
             }),
-            disks: disk_usage(&dirs, &used_bytes),
             memory_parts: memory_parts(reports, &pipeline),
-            memory: MemoryUsage {
-                used_bytes: memory::used_bytes(),
-                total_bytes: self.server.plan.memory_bytes,
-            },
-            resources: self.resources(&pipeline, now.ms),
-            open_files,
-            open_files_max: sys::open_files().soft,
-            data_dir_bytes: used_bytes[0],
-            log_dir_bytes: used_bytes[dirs.len() - 1],
-            last_snapshot: last_snapshot(&dirs[0]),
             settings: self.settings(pipeline.members.as_deref()),
             host: self.host.clone(),
             instance_id: self.instance_id,
@@ -519,6 +536,7 @@ impl AdminHandler {
                 address: self.server.admin_address.get().copied(),
                 ..self.admin
             },
+            ..ServerStats::default()
         }
     }
 

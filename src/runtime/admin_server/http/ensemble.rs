@@ -46,7 +46,7 @@ pub(super) async fn can_stop(call: Call) -> Outcome {
 
 /// Returns this server's id and the status of all members.
 async fn survey_ensemble(state: &HttpState) -> Outcome<(u16, EnsembleReport)> {
-    let stats = state.stats(*b"srvr", Box::default()).await;
+    let stats = state.stats(STATUS, Box::default()).await;
     let id = stats.settings.server_id;
     let port = state.client_address.port();
     let listed = stats

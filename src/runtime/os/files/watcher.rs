@@ -73,12 +73,18 @@ fn watch(disk: &Weak<FileDisk>, result: &Mutex<FileChanges>, asked: &mpsc::Recei
 }
 
 impl FileDisk {
-    /// Returns what other programs have done to the directories.
+    /// Makes [`FileDisk::file_changes`] current, unless the disk is slow.
+    pub(crate) fn wait_for_file_check(&self) {
+        if let Some(watcher) = self.watcher.get() {
+            watcher.wait_for_check(false, STATUS_WAIT);
+        }
+    }
+
+    /// Returns what other programs had done to the directories at the last check.
     pub(crate) fn file_changes(&self) -> FileChanges {
         let Some(watcher) = self.watcher.get() else {
             return FileChanges::default();
         };
-        watcher.wait_for_check(false, STATUS_WAIT);
         let changes = watcher.last_result.lock().expect("lock is not poisoned");
         changes.clone()
     }
