@@ -12,6 +12,7 @@ pub mod dump;
 pub mod escape;
 pub mod failures;
 pub mod feed_events;
+mod feed_json;
 pub mod findings;
 pub mod fourletter;
 pub mod history;
