@@ -6,6 +6,7 @@
 //! served, not here.
 
 use super::index::SlotIndex;
+use super::nodes::is_same;
 use super::slab::Slab;
 use crate::networks::AclNetworks;
 use crate::networks::ParsedAcl;
@@ -183,10 +184,20 @@ fn entry(acl: &Acl) -> AclEntryRef<'_> {
 /// Returns whether `list` has exactly these entries.
 fn is_acl<'a>(list: &[Acl], entries: impl Iterator<Item = AclEntryRef<'a>>) -> bool {
     let mut rest = list.iter();
-    entries
-        .into_iter()
-        .all(|wanted| rest.next().is_some_and(|acl| entry(acl) == wanted))
-        && rest.next().is_none()
+    for (perms, scheme, id) in entries {
+        let Some(acl) = rest.next() else {
+            return false;
+        };
+        if acl.perms != perms || !is_same_text(&acl.scheme, scheme) || !is_same_text(&acl.id, id) {
+            return false;
+        }
+    }
+    rest.next().is_none()
+}
+
+#[inline(always)]
+fn is_same_text(one: &str, other: &str) -> bool {
+    one.len() == other.len() && is_same(one.as_bytes(), other.as_bytes())
 }
 
 fn content_hash<'a>(entries: impl Iterator<Item = AclEntryRef<'a>>, key: u64) -> u64 {

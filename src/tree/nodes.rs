@@ -42,10 +42,10 @@ pub(super) fn makes_parent_busy(changes: u32) -> bool {
     changes.is_multiple_of(BUSY_PARENT_CHANGES)
 }
 
-/// Compares names of equal length. Most names are short enough that calling `memcmp` would cost
+/// Compares texts of equal length. Most names are short enough that calling `memcmp` would cost
 /// more than the comparison.
 #[inline]
-fn is_same(one: &[u8], other: &[u8]) -> bool {
+pub(super) fn is_same(one: &[u8], other: &[u8]) -> bool {
     match one.len() {
         4..8 => {
             one.first_chunk::<4>() == other.first_chunk()
@@ -58,6 +58,10 @@ fn is_same(one: &[u8], other: &[u8]) -> bool {
         17..=32 => {
             one.first_chunk::<16>() == other.first_chunk()
                 && one.last_chunk::<16>() == other.last_chunk()
+        }
+        33..=64 => {
+            one.first_chunk::<32>() == other.first_chunk()
+                && one.last_chunk::<32>() == other.last_chunk()
         }
         _ => one == other,
     }

@@ -27,6 +27,8 @@ pub struct Identities {
     sorted: Vec<u32>,
     /// Those of the scheme [`DIGEST_ALIAS`], sorted by id.
     aliases: Vec<AuthId>,
+    /// The [`id_bit`] of every identity and alias. It rules out most entries of an ACL.
+    id_bits: u64,
     address: Option<IpAddr>,
     is_super: bool,
     encoded: Vec<u8>,
@@ -40,6 +42,7 @@ impl Identities {
             jute::write_string(&mut encoded, &id.scheme);
             jute::write_string(&mut encoded, &id.id);
         }
+        let id_bits = list.iter().fold(0, |bits, own| bits | id_bit(&own.id));
         let mut aliases: Vec<AuthId> = list
             .extract_if(.., |id| id.scheme == DIGEST_ALIAS)
             .collect();
@@ -55,6 +58,7 @@ impl Identities {
             list,
             sorted,
             aliases,
+            id_bits,
             address,
             is_super,
             encoded,
@@ -140,7 +144,12 @@ impl Identities {
     }
 
     /// Returns whether an ACL entry with this scheme and id names the client.
+    #[inline]
     pub fn contain(&self, scheme: &str, id: &str) -> bool {
+        self.id_bits & id_bit(id) != 0 && self.is_listed_or_alias(scheme, id)
+    }
+
+    fn is_listed_or_alias(&self, scheme: &str, id: &str) -> bool {
         let is_alias = || {
             self.aliases
                 .binary_search_by_key(&id, |alias| &alias.id)
@@ -160,6 +169,13 @@ impl Identities {
             .binary_search_by_key(&(scheme, id), |at| key(&self.list[*at as usize]))
             .is_ok()
     }
+}
+
+/// Returns one of 64 bits. It depends on the byte before the last, because digests end with `=`.
+#[inline]
+fn id_bit(id: &str) -> u64 {
+    let byte = id.as_bytes().last_chunk().map_or(0, |[byte, _]| *byte);
+    1 << ((id.len() + usize::from(byte)) % 64)
 }
 
 fn key(id: &AuthId) -> (&str, &str) {

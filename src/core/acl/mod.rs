@@ -146,6 +146,7 @@ pub fn is_owner(root: &[Acl], ids: &Identities) -> bool {
             .any(|entry| root_acl::grants_all(entry.perms) && ids.contain(&entry.scheme, &entry.id))
 }
 
+#[inline(always)]
 fn matches(config: &AuthConfig, entry: &Acl, ids: &Identities) -> bool {
     match entry.scheme.as_str() {
         "world" => entry.id == "anyone",

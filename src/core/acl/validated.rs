@@ -15,9 +15,22 @@ const BYTES_MAX: usize = 4 << 10;
 /// The result of [`fix_acl`], with all of its arguments that vary.
 struct ValidatedAcl {
     requested: Box<[u8]>,
-    /// What an `auth` entry expands to.
-    users: Vec<AuthId>,
+    /// What an `auth` entry expands to, if there is one.
+    users: Option<Vec<AuthId>>,
     stored: StoredAcl,
+}
+
+impl ValidatedAcl {
+    #[inline]
+    fn is_result_for(
+        &self,
+        config: &AuthConfig,
+        requested: &AclList<'_>,
+        ids: &Identities,
+    ) -> bool {
+        let has_users = |users: &Vec<AuthId>| config.users(ids).eq(users);
+        *self.requested == *requested.encoded() && self.users.as_ref().is_none_or(has_users)
+    }
 }
 
 /// A direct-mapped cache for one [`AuthConfig`]. A collision only repeats the validation.
@@ -25,21 +38,31 @@ struct ValidatedAcl {
 pub(crate) struct ValidatedAcls {
     /// Empty until the first ACL is remembered.
     slots: Vec<Option<ValidatedAcl>>,
+    /// The slot of the last hit. Comparing a request with it takes less time than hashing it.
+    last: usize,
 }
 
 impl ValidatedAcls {
     /// Returns the ACL to store, or `None` unless [`ValidatedAcls::validate`] has accepted the same
     /// request recently.
     pub(crate) fn get(
-        &self,
+        &mut self,
         config: &AuthConfig,
         requested: &AclList<'_>,
         ids: &Identities,
     ) -> Option<StoredAcl> {
-        let known = self.slots.get(slot(config, requested, ids)?)?.as_ref()?;
-        let is_same =
-            *known.requested == *requested.encoded() && config.users(ids).eq(&known.users);
-        is_same.then(|| known.stored.clone())
+        let stored_in = |slot: usize| {
+            let known = self.slots.get(slot)?.as_ref()?;
+            let is_result = known.is_result_for(config, requested, ids);
+            is_result.then(|| known.stored.clone())
+        };
+        if let Some(stored) = stored_in(self.last) {
+            return Some(stored);
+        }
+        let slot = slot(config, requested, ids)?;
+        let stored = stored_in(slot)?;
+        self.last = slot;
+        Some(stored)
     }
 
     /// Like [`fix_acl`], and remembers a valid ACL.
@@ -54,10 +77,11 @@ impl ValidatedAcls {
         if stored_bytes(fixed) <= BYTES_MAX
             && let Some(slot) = slot(config, requested, ids)
         {
+            let names_users = requested.iter().any(|entry| entry.scheme == "auth");
             self.slots.resize_with(SLOTS, || None);
             self.slots[slot] = Some(ValidatedAcl {
                 requested: requested.encoded().into(),
-                users: config.users(ids).cloned().collect(),
+                users: names_users.then(|| config.users(ids).cloned().collect()),
                 stored: stored.clone(),
             });
         }

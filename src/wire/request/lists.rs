@@ -30,14 +30,15 @@ impl<'a> AclList<'a> {
             *r = JuteReader::new(rest);
             return Ok(OPEN_ACL);
         }
-        let start = *r;
-        for _ in 0..r.vector(12)?.unwrap_or(0) {
-            r.i32()?;
-            r.buffer()?;
-            r.buffer()?;
+        // A copy of the reader stays in registers.
+        let mut end = *r;
+        for _ in 0..end.vector(12)?.unwrap_or(0) {
+            end.i32()?;
+            end.buffer()?;
+            end.buffer()?;
         }
         Ok(AclList {
-            raw: between(start, *r),
+            raw: between(std::mem::replace(r, end), end),
         })
     }
 

@@ -4,7 +4,7 @@ use super::{AclList, MultiOps, opcode};
 use crate::create_mode::CreateMode;
 use crate::jute::JuteReader;
 
-/// A well-formed create, delete, setData or check. Its path is not validated.
+/// A create, delete, setData or check. Its path is not validated.
 #[derive(Clone, Copy)]
 pub struct NodeWrite<'a> {
     pub opcode: i32,
@@ -14,13 +14,35 @@ pub struct NodeWrite<'a> {
 
 impl<'a> NodeWrite<'a> {
     /// Returns the write in a request's record, or those of a multi up to its first uncommon
-    /// operation.
+    /// operation. Only those of a multi are sure to be well-formed.
     #[inline]
     pub fn all(op: i32, body: &'a [u8]) -> impl Iterator<Item = NodeWrite<'a>> {
         let mut r = JuteReader::new(body);
         std::iter::from_fn(move || match op {
             opcode::MULTI => NodeWrite::skip_in_multi(&mut r),
-            _ => NodeWrite::skip(op, &mut std::mem::replace(&mut r, JuteReader::new(&[]))),
+            _ => NodeWrite::alone(op, std::mem::replace(&mut r, JuteReader::new(&[]))),
+        })
+    }
+
+    /// Returns the write that `r` holds as its only record.
+    #[inline(always)]
+    fn alone(op: i32, mut r: JuteReader<'a>) -> Option<NodeWrite<'a>> {
+        if !matches!(op, opcode::CREATE | opcode::CREATE2) {
+            return NodeWrite::skip(op, &mut r);
+        }
+        // The mode ends the record, so the ACL need not be read.
+        let path = r.buffer().ok()??;
+        NodeWrite::create(op, path, i32::from_be_bytes(*r.rest().last_chunk()?))
+    }
+
+    #[inline(always)]
+    fn create(op: i32, path: &'a [u8], mode: i32) -> Option<NodeWrite<'a>> {
+        let mode = CreateMode::from(mode);
+        let is_common = !matches!(mode, CreateMode::Unknown(_)) && !mode.has_ttl();
+        is_common.then_some(NodeWrite {
+            opcode: op,
+            path,
+            is_sequential: mode.is_sequential(),
         })
     }
 
@@ -46,17 +68,9 @@ impl<'a> NodeWrite<'a> {
             opcode::DELETE | opcode::CHECK => r.i32().ok().map(|_| write),
             opcode::SET_DATA => r.buffer().and_then(|_| r.i32()).ok().map(|_| write),
             opcode::CREATE | opcode::CREATE2 => {
-                let mode = CreateMode::from(
-                    r.buffer()
-                        .and_then(|_| AclList::read(r))
-                        .and_then(|_| r.i32())
-                        .ok()?,
-                );
-                let is_common = !matches!(mode, CreateMode::Unknown(_)) && !mode.has_ttl();
-                is_common.then_some(NodeWrite {
-                    is_sequential: mode.is_sequential(),
-                    ..write
-                })
+                r.buffer().ok()?;
+                AclList::read(r).ok()?;
+                NodeWrite::create(op, write.path, r.i32().ok()?)
             }
             _ => None,
         }
