@@ -55,6 +55,9 @@ pub enum Fault {
     LoseServerAndClients { server: u16 },
     /// For a while, every new leader is partitioned or killed soon after its election.
     Usurp { for_ms: u64 },
+    /// The next candidate loses its epoch to a rival, and its request reaches one voter only
+    /// afterwards. Needs five voters. Only a saved plan has it.
+    LateVote,
     /// For a while, every server that installs a snapshot is killed soon afterwards.
     Interrupt { for_ms: u64 },
     /// Disk operations take `factor` times as long.

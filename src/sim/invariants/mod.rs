@@ -496,6 +496,15 @@ impl InvariantChecker {
         }
     }
 
+    /// Checks that a serving follower has taken no other server for the leader of epoch `of` (A2).
+    pub(crate) fn follows(&self, server: u16, leader: u16, of: u32) {
+        assert_eq!(
+            self.leaders.get(&of),
+            Some(&leader),
+            "A2: server {server} takes server {leader} for the leader of epoch {of}"
+        );
+    }
+
     /// Checks a message that a server sends (A3, A4, D1, D2, D3).
     pub(crate) fn sends(&mut self, server: u16, to: u16, message: &ZabMessage<'_>) {
         match message {

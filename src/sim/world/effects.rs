@@ -97,6 +97,7 @@ impl World {
         match &message {
             PeerMessage::Zab(message) => {
                 self.invariants.sends(server, peer, message);
+                self.delay_vote_request(server, peer, message);
                 if let Some(process) = &mut self.machine(server).process {
                     process.links.note_watermarks(message);
                 }

@@ -155,6 +155,10 @@ impl World {
                 self.cut_off(server, for_ms * 1000, false, true);
                 Some("deafened")
             }
+            Fault::LateVote => {
+                self.awaits_candidate = true;
+                Some("late vote")
+            }
             Fault::Lie { server, for_ms }
                 if !self.invariants.ensemble().is_voter(server) && !self.plan.reconfigures =>
             {
@@ -383,7 +387,7 @@ impl World {
     }
 
     /// Partitions a server for `for_us`, outbound if `out` and inbound if `back`.
-    fn cut_off(&mut self, server: u16, for_us: u64, out: bool, back: bool) {
+    pub(super) fn cut_off(&mut self, server: u16, for_us: u64, out: bool, back: bool) {
         for other in (1..=self.plan.servers()).filter(|other| *other != server) {
             let until_us = self.now_us + for_us;
             if out {

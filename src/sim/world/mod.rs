@@ -41,6 +41,7 @@ mod duplicate;
 mod effects;
 mod faults;
 mod flips;
+mod late_vote;
 mod maintenance;
 mod majority;
 mod needless_closes;
@@ -228,6 +229,8 @@ pub struct World {
     newest_change: Zxid,
     /// A leader that is about to be deposed, and the number of messages that it receives first.
     usurper: Option<(u16, usize)>,
+    /// [`Fault::LateVote`] waits for a candidate.
+    awaits_candidate: bool,
     /// Time until which servers are killed after installing a snapshot.
     interrupted_until_us: u64,
     /// Observers that have sent faulty messages. Their disconnects are not violations.
@@ -283,6 +286,7 @@ impl World {
             claimed_epoch: 0,
             newest_change: Zxid::ZERO,
             usurper: None,
+            awaits_candidate: false,
             interrupted_until_us: 0,
             faulty_peers: BTreeSet::new(),
             slow_progress: Default::default(),
@@ -547,6 +551,15 @@ impl World {
             });
             self.check_version(server, process.pipeline.journal().superblock().version);
             self.claim_epoch(server, epoch);
+        }
+        let zab = process.pipeline.sequencer().zab();
+        if let RoleStatus::Following {
+            leader,
+            serving: true,
+        } = zab.role_status()
+            && let Some(epoch) = zab.followed_epoch()
+        {
+            self.invariants.follows(server, leader, epoch);
         }
         self.machines
             .get_mut(&server)
