@@ -8,9 +8,10 @@ use std::sync::Arc;
 /// Permission letters and their bits, in ZooKeeper's order.
 const PERMISSIONS: [(char, u32); 5] = [('c', 4), ('d', 8), ('r', 1), ('w', 2), ('a', 16)];
 
-/// An ACL in wire format. Clones share their bytes.
+/// An ACL in wire format. Clones share their bytes. It is one word, because a command may hold one
+/// for each of millions of nodes.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct EncodedAcl(Arc<[u8]>);
+pub struct EncodedAcl(Arc<Vec<u8>>);
 
 impl EncodedAcl {
     pub fn of(list: &AclList<'_>) -> EncodedAcl {
