@@ -351,13 +351,14 @@ impl TreeState {
     #[inline]
     pub(super) fn undigest_data(&mut self, location: NodeLocation, path: HashedPath<'_>) {
         if self.digest().is_some() {
-            let is_long = self.node(location.handle).data_bytes() >= digest::LONG_DATA_BYTES;
+            let node = self.view.node(location.handle);
+            let is_long = node.data_bytes() >= digest::LONG_DATA_BYTES;
             let known = if is_long {
                 self.long_data.remove(&(location.key, path.hash))
             } else {
                 None
             };
-            let item = known.unwrap_or_else(|| self.node(location.handle).data_item(path));
+            let item = known.unwrap_or_else(|| node.data_item(path));
             self.digest_with(|all| all.wrapping_sub(item));
         }
     }

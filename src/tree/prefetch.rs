@@ -9,7 +9,7 @@ use super::path_index::{NODE_LINES, TOGETHER};
 use super::{ChangePath, TreeState, TreeView, path};
 use falconer_wire::request::scan::NodeWrite;
 use falconer_wire::txn::ArchivedChange;
-use smallvec::SmallVec;
+use std::ops::Range;
 
 /// Trees with fewer nodes fit in a core's caches and are not prefetched.
 const NODES_MIN: usize = 2000;
@@ -151,9 +151,11 @@ pub struct TxnPrefetcher<'t, I: Iterator> {
     /// The changes of each transaction that has not been prefetched yet.
     upcoming: std::iter::Peekable<I>,
     paths: [ChangePath<'t>; TOGETHER],
-    /// The number of paths of each transaction in the group that is not applied yet, last first,
-    /// and the position of the next path.
-    counts: SmallVec<[u8; TOGETHER]>,
+    /// The number of paths of each transaction in the group.
+    counts: [u8; TOGETHER],
+    /// The transactions of the group that are not applied yet.
+    unapplied: Range<usize>,
+    /// The position of the next path.
     next: usize,
 }
 
@@ -162,7 +164,8 @@ impl<'t, I: Iterator<Item = &'t [ArchivedChange<'t>]>> TxnPrefetcher<'t, I> {
         TxnPrefetcher {
             upcoming: txns.peekable(),
             paths: [ChangePath::EMPTY; TOGETHER],
-            counts: SmallVec::new(),
+            counts: [0; TOGETHER],
+            unapplied: 0..0,
             next: 0,
         }
     }
@@ -171,30 +174,33 @@ impl<'t, I: Iterator<Item = &'t [ArchivedChange<'t>]>> TxnPrefetcher<'t, I> {
     /// multi.
     #[inline]
     pub fn step(&mut self, state: &TreeState) -> &mut [ChangePath<'t>] {
-        if self.counts.is_empty() {
+        if self.unapplied.is_empty() {
             self.prepare_group(state);
         }
-        let count = self.counts.pop().map_or(0, usize::from);
+        let txn = self.unapplied.next();
+        let count = txn.map_or(0, |txn| usize::from(self.counts[txn]));
         self.next += count;
         &mut self.paths[self.next - count..self.next]
     }
 
     fn prepare_group(&mut self, state: &TreeState) {
         let mut len = 0;
+        let mut txns = 0;
         while let Some(changes) = self
             .upcoming
-            .next_if(|changes| len + changes.len() <= TOGETHER && self.counts.len() < TOGETHER)
+            .next_if(|changes| len + changes.len() <= TOGETHER && txns < TOGETHER)
         {
             for change in changes {
                 self.paths[len] = ChangePath::of(state, change);
                 len += 1;
             }
-            self.counts.push(changes.len() as u8);
+            self.counts[txns] = changes.len() as u8;
+            txns += 1;
         }
-        if self.counts.is_empty() {
+        if txns == 0 {
             self.upcoming.next();
         }
-        self.counts.reverse();
+        self.unapplied = 0..txns;
         self.next = 0;
         state.prefetch_changes(&self.paths[..len]);
     }

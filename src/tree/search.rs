@@ -1,10 +1,13 @@
-//! Full scans of a view: searching by name and summing the size of a subtree.
+//! Searches a view by name.
 //!
-//! A scan takes seconds for millions of nodes, so it must not run on a thread that serves clients.
+//! A search takes seconds for millions of nodes, so it must not run on a thread that serves clients.
 
 use super::{NodeRef, TreeView};
 use regex::{RegexBuilder, escape};
 use std::collections::BTreeSet;
+
+/// Finding a node through its parent takes about this many times as long as reading it in a scan.
+const WALK_COST_FACTOR: usize = 3;
 
 /// The result of a search.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -31,6 +34,9 @@ impl TreeView {
         else {
             return SearchResult::default();
         };
+        let Some(top) = self.find(path) else {
+            return SearchResult::default();
+        };
         let above = if path == "/" {
             "/".to_owned()
         } else {
@@ -38,52 +44,59 @@ impl TreeView {
         };
         let mut paths = BTreeSet::new();
         let mut total = 0;
-        let mut next = Some(0);
-        while let Some(at) = next {
-            let (nodes, beyond) = self.part(at);
-            for node in nodes.filter(|node| wanted.is_match(node.name())) {
-                let path = node.path();
-                let ancestors =
-                    std::iter::successors(Some(node.parent()), |node| Some(node.parent()));
-                let is_seen = || {
-                    ancestors
-                        .take(1 + path[above.len()..].matches('/').count())
-                        .all(&may_list)
-                };
-                if path.len() > above.len() && path.starts_with(&above) && is_seen() {
-                    total += 1;
-                    paths.insert(path);
-                    if paths.len() > most {
-                        paths.pop_last();
-                    }
+        self.for_each_candidate(top, |node| {
+            if !wanted.is_match(node.name()) {
+                return;
+            }
+            let path = node.path();
+            let ancestors = std::iter::successors(Some(node.parent()), |node| Some(node.parent()));
+            let is_seen = || {
+                ancestors
+                    .take(1 + path[above.len()..].matches('/').count())
+                    .all(&may_list)
+            };
+            if path.len() > above.len() && path.starts_with(&above) && is_seen() {
+                total += 1;
+                paths.insert(path);
+                if paths.len() > most {
+                    paths.pop_last();
                 }
             }
-            next = beyond;
-        }
+        });
         SearchResult {
             paths: paths.into_iter().collect(),
             total,
         }
     }
+
+    /// Visits each descendant of `top` once. If they are much of the tree, visits all other nodes
+    /// too.
+    fn for_each_candidate<'a>(&'a self, top: NodeRef<'a>, mut visit: impl FnMut(NodeRef<'a>)) {
+        if top.descendants() as usize * WALK_COST_FACTOR < self.node_count() {
+            return top.for_each_descendant(visit);
+        }
+        let mut next = Some(0);
+        while let Some(at) = next {
+            let (nodes, beyond) = self.part(at);
+            nodes.for_each(&mut visit);
+            next = beyond;
+        }
+    }
 }
 
-impl NodeRef<'_> {
-    /// Returns the total data size of all descendants.
-    pub fn bytes_below(&self) -> u64 {
-        let mut bytes = 0;
+impl<'a> NodeRef<'a> {
+    fn for_each_descendant(&self, mut visit: impl FnMut(NodeRef<'a>)) {
         let mut levels = vec![self.child_nodes()];
         while let Some(level) = levels.last_mut() {
-            match level.next() {
-                Some(node) => {
-                    bytes += node.data_bytes() as u64;
-                    if node.num_children() > 0 {
-                        levels.push(node.child_nodes());
-                    }
-                }
-                None => drop(levels.pop()),
+            let Some(node) = level.next() else {
+                levels.pop();
+                continue;
+            };
+            visit(node);
+            if node.num_children() > 0 {
+                levels.push(node.child_nodes());
             }
         }
-        bytes
     }
 }
 
@@ -148,9 +161,16 @@ mod tests {
             0
         );
         assert_eq!(search("/", ".*", 9), (String::new(), 0));
+        assert_eq!(search("/b", "lock", 9), (String::new(), 0));
+        assert_eq!(search("/missing", "lock", 9), (String::new(), 0));
+        for (path, candidates) in [("/a", 3), ("/b", 1), ("/", state.node_count())] {
+            let mut visited = 0;
+            state.for_each_candidate(state.find(path).unwrap(), |_| visited += 1);
+            assert_eq!(visited, candidates, "{path}");
+        }
         assert_eq!(
-            ["/a", "/b", "/lock-"].map(|path| state.find(path).unwrap().bytes_below()),
-            [1 + 2 + 3, 5, 0]
+            ["/", "/a", "/b", "/lock-"].map(|path| state.find(path).unwrap().bytes_below()),
+            [(0..7).sum(), 1 + 2 + 3, 5, 0]
         );
     }
 }

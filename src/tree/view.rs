@@ -144,8 +144,17 @@ impl TreeView {
 
     /// Returns the sorted paths of the session's ephemeral nodes. Empty for an unknown session.
     pub fn ephemerals(&self, session: i64) -> Vec<String> {
+        self.ephemerals_with_prefix(session, "")
+    }
+
+    /// Like [`TreeView::ephemerals`], for the paths that start with `prefix`.
+    pub fn ephemerals_with_prefix(&self, session: i64, prefix: &str) -> Vec<String> {
         let mut paths = Vec::new();
-        self.for_each_ephemeral(session, |path| paths.push(path.to_owned()));
+        self.for_each_ephemeral(session, |path| {
+            if path.starts_with(prefix) {
+                paths.push(path.to_owned());
+            }
+        });
         // The paths mostly arrive in long sorted runs, which the stable sort exploits.
         paths.sort();
         paths
@@ -397,9 +406,14 @@ impl<'a> NodeRef<'a> {
         self.totals_below().weight as usize
     }
 
+    /// Returns the total data size of all descendants.
+    pub fn bytes_below(&self) -> u64 {
+        self.totals_below().data_bytes
+    }
+
     /// Returns the total data size of the node and its descendants.
     pub(crate) fn subtree_bytes(&self) -> u64 {
-        self.data_bytes() as u64 + self.totals_below().data_bytes
+        self.data_bytes() as u64 + self.bytes_below()
     }
 
     /// Returns the raw owner field, which [`NodeOwner::of`] decodes.

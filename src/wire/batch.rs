@@ -375,8 +375,7 @@ impl Batch {
 
     fn check_txns(&self) -> Result<(), BatchError> {
         let mut floor = BODY_START;
-        for i in 0..self.header.count {
-            let (start, end) = self.range(i);
+        for (i, Range { start, end }) in (0..).zip(self.ranges()) {
             let ordered = start == floor && start < end && end <= self.header.table as usize;
             if !ordered || !archived::check(&self.buf[start..end]) {
                 return Err(BatchError::Txn(i));
@@ -394,13 +393,13 @@ impl Batch {
         Ok(())
     }
 
+    /// Returns the entries of the offset table.
     #[inline]
-    fn range(&self, i: u32) -> (usize, usize) {
-        let at = self.header.table as usize + i as usize * 8;
-        (
-            u32::from_le_bytes(get(&self.buf, at)) as usize,
-            u32::from_le_bytes(get(&self.buf, at + 4)) as usize,
-        )
+    fn ranges(&self) -> impl ExactSizeIterator<Item = Range<usize>> {
+        let (entries, _) = self.buf[self.header.table as usize..].as_chunks::<8>();
+        entries[..self.header.count as usize].iter().map(|entry| {
+            u32::from_le_bytes(get(entry, 0)) as usize..u32::from_le_bytes(get(entry, 4)) as usize
+        })
     }
 
     pub fn header(&self) -> &BatchHeader {
@@ -430,11 +429,10 @@ impl Batch {
     }
 
     /// Returns the transactions in order, read in place.
+    #[inline]
     pub fn txns(&self) -> impl ExactSizeIterator<Item = &ArchivedTxn<'_>> {
-        (0..self.header.count as usize).map(|i| {
-            let (start, end) = self.range(i as u32);
-            archived::access(&self.buf[start..end])
-        })
+        let bytes = &self.buf[..];
+        self.ranges().map(|range| archived::access(&bytes[range]))
     }
 
     /// Returns whether the batch replaces the whole tree.

@@ -64,7 +64,8 @@ pub fn tail<T>(vec: &[T]) {
 #[inline]
 pub fn value<T: ?Sized>(value: &T) {
     let start = std::ptr::from_ref(value).cast::<u8>();
-    for number in 0..=size_of_val(value) / LINE_BYTES {
+    // The compiler does not unroll a loop over an inclusive range.
+    for number in 0..size_of_val(value) / LINE_BYTES + 1 {
         line(start.wrapping_add(number * LINE_BYTES));
     }
 }

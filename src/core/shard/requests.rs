@@ -118,11 +118,14 @@ impl Shard {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn execute_buffered(&mut self, conn: &mut ClientConn) {
-        if conn.input.is_empty() || conn.phase == ConnPhase::Closing {
-            return;
+        if !conn.input.is_empty() && conn.phase != ConnPhase::Closing {
+            self.execute_input(conn);
         }
+    }
+
+    fn execute_input(&mut self, conn: &mut ClientConn) {
         let mut input = std::mem::take(&mut conn.input);
         let used = self.execute(conn, input.waiting());
         input.advance(used);
@@ -152,6 +155,8 @@ impl Shard {
                     if used >= prefetched && used + 4 + frame.len() < bytes.len() {
                         prefetched =
                             used + self.cx.prefetch(&bytes[used..], self.writes.has_lookups());
+                        self.cx.read_cache.burst_requests =
+                            (bytes.len() - used) / (4 + frame.len());
                     }
                     let output_bytes = conn.output.frames.len();
                     if let Err(reason) = self.on_frame(conn, frame) {
@@ -188,6 +193,7 @@ impl Shard {
                 InputFrame::TooLong { len, xid } => self.cx.reject_oversized_frame(conn, len, xid),
             }
         }
+        self.cx.read_cache.burst_requests = 0;
         self.cx
             .metrics
             .on_received(conn.stats.received - before, used);

@@ -164,13 +164,16 @@ impl<'a> HeapRef<'a> {
     /// both derive from this pointer.
     #[inline(always)]
     fn payload(self, handle: HeapHandle) -> *mut [u64] {
-        match (self.header(handle) & LEN_MASK) as usize {
+        // The limit for handles is atomic, so the compiler would not merge two checks of it.
+        let start = self.at(handle);
+        // SAFETY: as in `header`.
+        match (unsafe { *start } & LEN_MASK) as usize {
             len @ 2.. => {
                 debug_assert!(
                     self.starts_slot(handle, len),
                     "invalid heap handle {handle:?}"
                 );
-                slice_from_raw_parts_mut(self.at(handle).wrapping_add(1), len - 1)
+                slice_from_raw_parts_mut(start.wrapping_add(1), len - 1)
             }
             _ => self.large_payload(handle),
         }

@@ -5,6 +5,6 @@ pub mod conn;
 pub(super) mod connection_table;
 pub(super) mod connections;
 pub(super) mod input;
-mod output;
+pub(super) mod output;
 pub(super) mod pings;
 pub(super) mod shutdown;

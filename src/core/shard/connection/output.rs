@@ -6,6 +6,14 @@
 use super::backlog::{CHUNK_BYTES, OutputBacklog, OutputPart};
 use falconer_wire::limits::TURN_WORK_MAX;
 
+/// Returns the memory to reserve if `count` more responses of this size are expected.
+pub(crate) fn burst_bytes(count: usize, response_bytes: usize) -> usize {
+    /// The guess may be wrong, and unused capacity does not count as the connection's memory.
+    const RESPONSES_MAX: usize = 16;
+
+    ((count.min(RESPONSES_MAX) + 1) * response_bytes).min(TURN_WORK_MAX as usize)
+}
+
 #[derive(Default)]
 pub struct ConnOutput {
     /// The newest frames. Responses are encoded straight into this buffer.
@@ -125,14 +133,10 @@ impl ConnOutput {
     /// copy each of them twice more.
     #[cold]
     pub(crate) fn reserve(&mut self, count: usize, response_bytes: usize) {
-        /// The guess may be wrong, and unused capacity does not count as the connection's memory.
-        const RESPONSES_MAX: usize = 16;
-
         // The last response must not find the buffer just too short.
         let spare_bytes = self.frames.capacity() - self.frames.len();
         if count > 0 && spare_bytes < 2 * response_bytes {
-            let bytes = (count.min(RESPONSES_MAX) + 1) * response_bytes;
-            self.frames.reserve(bytes.min(TURN_WORK_MAX as usize));
+            self.frames.reserve(burst_bytes(count, response_bytes));
         }
     }
 

@@ -16,11 +16,16 @@ const MEMORY_GRACE_MS: u64 = 1000;
 impl Shard {
     /// Enforces the shared limit on partially received requests by closing the connection with the
     /// largest.
+    #[inline]
     pub(crate) fn enforce_unparsed_limit(&mut self, conn: &mut ClientConn) {
         let total = self.cx.conns.usage().unparsed_bytes + conn.unparsed() as u64;
-        if conn.unparsed() as u64 <= SMALL_SHARE || total <= self.cx.unparsed_bytes_max() {
-            return;
+        if conn.unparsed() as u64 > SMALL_SHARE && total > self.cx.unparsed_bytes_max() {
+            self.close_largest_unparsed(conn);
         }
+    }
+
+    #[cold]
+    fn close_largest_unparsed(&mut self, conn: &mut ClientConn) {
         match self
             .cx
             .conns

@@ -11,6 +11,7 @@ use crate::cost;
 use crate::keeper::{KeeperProfile, VirtualNode};
 use crate::shard::ShardConfig;
 use crate::shard::connection::conn::SPARE_BYTES_MAX;
+use crate::shard::connection::output::burst_bytes;
 use crate::shard::limits::bounds::ShardLimits;
 use crate::shard::monitoring::audit::DeniedReads;
 use crate::watch::{WatchKind, WatcherType, Watches, watch_bytes};
@@ -56,6 +57,28 @@ pub(crate) struct ReadContext<'a> {
 pub(crate) struct ReadCache {
     children: LastChildList,
     pub(crate) hints: NodeHints,
+    /// An estimate of the requests in the input that is being executed; 0 if there is only one.
+    pub(crate) burst_requests: usize,
+}
+
+impl ReadCache {
+    /// Makes room for a long record and for what follows it. Otherwise its Stat or the next
+    /// response would enlarge the buffer, which copies the record again.
+    #[inline]
+    fn reserve_for_record(&self, out: &mut Vec<u8>, record_bytes: usize) {
+        /// Covers the header and the Stat of a response.
+        const FRAMING_BYTES: usize = 128;
+
+        if record_bytes <= SPARE_BYTES_MAX {
+            return;
+        }
+        let mut bytes = record_bytes + (record_bytes / 8).min(SMALL_SHARE as usize);
+        if self.burst_requests > 0 && out.len() <= SPARE_BYTES_MAX {
+            let response_bytes = record_bytes + FRAMING_BYTES;
+            bytes = bytes.max(burst_bytes(self.burst_requests, response_bytes));
+        }
+        out.reserve(bytes);
+    }
 }
 
 /// Caches the last long child list, because all watchers of a changed node request the same list.
@@ -374,7 +397,8 @@ impl<'a> ReadContext<'a> {
             }
             found => found.map(|node| self.visible_data(path, node))?,
         };
-        reserve_for_record(out, data.map_or(0, <[u8]>::len));
+        self.listed
+            .reserve_for_record(out, data.map_or(0, <[u8]>::len));
         jute::write_buffer(out, data);
         stat.encode(out);
         if watch {
@@ -418,7 +442,8 @@ impl<'a> ReadContext<'a> {
         let mark = out.len();
         let stat = node.stat();
         if self.listed.children.matches(path, stat.pzxid) {
-            reserve_for_record(out, self.listed.children.names.len());
+            self.listed
+                .reserve_for_record(out, self.listed.children.names.len());
             out.extend_from_slice(&self.listed.children.names);
         } else {
             self.add_work(stat.num_children as u64 * cost::NAME);
@@ -558,12 +583,7 @@ impl<'a> ReadContext<'a> {
         let prefix = if all { "" } else { prefix };
         self.add_work(cost::weight_owned(self.state, self.session) * cost::CHILD);
         self.check_size(0)?;
-        for path in self
-            .state
-            .ephemerals(self.session)
-            .into_iter()
-            .filter(|path| path.starts_with(prefix))
-        {
+        for path in self.state.ephemerals_with_prefix(self.session, prefix) {
             jute::write_string(out, &path);
             count += 1;
         }
@@ -675,15 +695,6 @@ impl<'a> ReadContext<'a> {
         } else {
             denied.push(opcode::SET_WATCHES, path);
         }
-    }
-}
-
-/// Makes room for a long record and for what follows it. Otherwise its Stat would make the buffer
-/// double, which copies the record again.
-#[inline]
-fn reserve_for_record(out: &mut Vec<u8>, record_bytes: usize) {
-    if record_bytes > SPARE_BYTES_MAX {
-        out.reserve(record_bytes + (record_bytes / 8).min(SMALL_SHARE as usize));
     }
 }
 

@@ -212,7 +212,11 @@ impl ClientSockets {
         let socket = self.of(of);
         socket.sending = false;
         let conn = socket.conn;
+        let is_open = socket.phase == SocketPhase::Open;
         self.long_sends.remove(&conn);
+        if is_open && errno == 0 {
+            return Some(conn);
+        }
         if errno != 0 {
             self.abort(conn);
         }

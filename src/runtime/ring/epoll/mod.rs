@@ -444,7 +444,10 @@ impl Epoll {
         socket.readable |= socket.hung_up || flags.contains(epoll::EventFlags::IN);
         socket.writable |= flags
             .intersects(epoll::EventFlags::OUT | epoll::EventFlags::HUP | epoll::EventFlags::ERR);
-        if let Some(ended) = socket.continue_send() {
+        // Most events find no send, and the call would cost more than this test.
+        if socket.sending.is_some()
+            && let Some(ended) = socket.continue_send()
+        {
             self.ended.push_back(ended);
         }
         self.enqueue_read(data);
