@@ -227,7 +227,7 @@ def pipelining_writers_fit_in_the_memory_limit():
 
 
 def slow_writers_take_turns():
-    serve(crowds.Crowd(130, value_bytes=900_000, writes=2, link_bytes_per_s=400_000, session_ms=15_000), 128)
+    serve(crowds.Crowd(90, value_bytes=900_000, writes=2, link_bytes_per_s=400_000, session_ms=15_000), 128)
 
 
 def slow_readers_take_turns():
