@@ -1,4 +1,4 @@
-"""Searches what a shipped server gives to an anonymous caller on another host. The tests of the image, the package and the chart share this.
+"""Searches what the image, the package or the chart gives to an anonymous caller on another host.
 
 The server must accept all four-letter commands, and open its client port and its admin port to other hosts. Each password in its
 configuration contains `PASSWORD`.

@@ -7,6 +7,7 @@
 use super::backfill::{Backfill, BackfillError, BackfillHost};
 use super::files::{ChangeFileLimits, ChangeFiles};
 use super::flags::FlagFile;
+use super::opening::Opening;
 use super::{ChangeBatch, FeedHub, feed_position};
 use falconer_log::disk::Disk;
 use falconer_log::feed::LogReaderMap;
@@ -66,6 +67,7 @@ pub(crate) enum ArchiveOutcome {
 struct ArchiveState {
     files: ChangeFiles,
     limits: ChangeFileLimits,
+    opening: Opening,
     /// The ensemble has had a consumer.
     active: FlagFile,
     is_backfilling: bool,
@@ -126,6 +128,7 @@ impl<D: Disk> FeedArchive<D> {
             state: Mutex::new(ArchiveState {
                 files,
                 limits: ChangeFileLimits::default(),
+                opening: Opening::default(),
                 active,
                 is_backfilling: false,
                 rebuilt_kept_until_ms: 0,
@@ -163,7 +166,12 @@ impl<D: Disk> FeedArchive<D> {
     fn written(&self, now_ms: u64) -> MutexGuard<'_, ArchiveState> {
         let mut state = self.lock();
         let limits = state.current_limits(now_ms);
-        let ArchiveState { files, active, .. } = &mut *state;
+        let ArchiveState {
+            files,
+            active,
+            opening,
+            ..
+        } = &mut *state;
         files.append(
             &self.disk,
             self.hub.take_queue().iter().map(Arc::as_ref),
@@ -173,6 +181,10 @@ impl<D: Disk> FeedArchive<D> {
         files.trim(&self.disk, limits, 0, now_ms);
         active.set_if(&self.disk, self.hub.is_activated());
         self.hub.set_stored(files.start(), files.end().zxid);
+        if !self.hub.is_history_open() {
+            opening.examine(files, &self.disk, self.hub.cluster());
+            self.hub.set_opening(*opening);
+        }
         state
     }
 

@@ -281,6 +281,25 @@ impl ChangeFiles {
         }
     }
 
+    /// Passes the batches to `visit`, oldest first, until it returns false or a file is invalid.
+    pub(super) fn read_from_start<D: Disk>(
+        &self,
+        disk: &D,
+        mut visit: impl FnMut(&ChangeBatch) -> bool,
+    ) {
+        let mut wants_more = true;
+        for file in &self.files {
+            let read = file.read(disk, 0, |batch, _| {
+                wants_more = visit(&batch);
+                wants_more
+            });
+            // The first consumer that needs an invalid file drops it.
+            if read.is_err() || !wants_more {
+                return;
+            }
+        }
+    }
+
     /// Drops the batches that end after `until`, and an invalid tail.
     fn truncate<D: Disk>(&mut self, disk: &D, until: Zxid) {
         self.end = FeedPosition::default();

@@ -4,6 +4,7 @@
 //! never behind a shard's buffer.
 
 use super::deleted::DeletedAcls;
+use super::opening::Opening;
 use super::{ChangeBatch, ChangeRecorder, HistoryReach, feed_position};
 use crate::cost;
 use falconer_tree::TreeState;
@@ -66,11 +67,14 @@ pub struct FeedStats {
 struct RecordedRange {
     /// The position of the tree that was last loaded, at startup or from a peer's snapshot.
     loaded_at: FeedPosition,
+    /// The whole cluster id of that tree.
+    cluster: u128,
     /// [`DeletedAcls`] has seen every batch after `indexed_after`, up to `end`.
     indexed_after: Zxid,
     end: FeedPosition,
     /// The first and last zxid of the change files, as the archive last reported them.
     stored: Option<(Zxid, Zxid)>,
+    opening: Opening,
     /// The batches that the archive has yet to write. A gap makes it discard everything older.
     queue: Vec<Arc<ChangeBatch>>,
     queue_bytes: usize,
@@ -248,6 +252,7 @@ impl FeedHub {
         let mut range = self.range();
         let position = feed_position(cluster, position);
         range.loaded_at = position;
+        range.cluster = cluster;
         self.enqueue(range, Arc::new(ChangeBatch::at(position)));
     }
 
@@ -261,6 +266,19 @@ impl FeedHub {
 
     pub(super) fn loaded_at(&self) -> FeedPosition {
         self.range().loaded_at
+    }
+
+    pub(super) fn cluster(&self) -> u128 {
+        self.range().cluster
+    }
+
+    pub(super) fn set_opening(&self, opening: Opening) {
+        self.range().opening = opening;
+    }
+
+    /// Returns whether anybody could have computed `position`: see `opening`.
+    pub(super) fn is_computable(&self, position: FeedPosition) -> bool {
+        self.range().opening.may_contain(position)
     }
 
     /// Adds what a batch has deleted to [`DeletedAcls`].

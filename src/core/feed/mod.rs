@@ -24,6 +24,7 @@ mod flags;
 mod history;
 mod hub;
 mod look_ahead;
+mod opening;
 mod recorder;
 mod subtree;
 mod watermarks;

@@ -306,7 +306,7 @@ pub(crate) fn has_feed_position(cx: &ShardContext, frame: &[u8]) -> bool {
     matches!(start, Some(FeedStart::Position(at)) if at.cluster == cx.history.tip().cluster && at.zxid <= cx.state.applied())
 }
 
-/// Whether anybody could have named `start`, although it may be far in the past.
+/// Whether `start` names a point in the past by no more than its zxid.
 fn is_bare_zxid(start: FeedStart) -> bool {
     match start {
         FeedStart::Now | FeedStart::Snapshot => false,
@@ -315,16 +315,21 @@ fn is_bare_zxid(start: FeedStart) -> bool {
     }
 }
 
-/// Returns the limit for a consumer that may not read old changes from `start`.
+/// Returns the limit for a consumer that may need one to start at `start`.
 fn age_limit(cx: &ShardContext, ids: &Identities, start: FeedStart) -> Option<AgeLimit> {
     let root = cx.state.find(path::ROOT).expect("the root always exists");
     let is_operator = ids.have(OPERATOR) || is_owner(cx.state.acl(root.acl_id()), ids);
     let hub = cx.history.hub();
-    if !is_bare_zxid(start) || is_operator || hub.is_history_open() {
+    if is_operator || hub.is_history_open() {
         return None;
     }
+    let claimed = match start {
+        FeedStart::Now | FeedStart::Snapshot => return None,
+        FeedStart::Zxid(_) => None,
+        FeedStart::Position(position) => Some(position),
+    };
     let age_ms_max = i64::from(cx.config.session_timeout_ms_max);
-    Some(AgeLimit::new(hub.wall_ms(cx.now_ms) - age_ms_max))
+    Some(AgeLimit::new(hub.wall_ms(cx.now_ms) - age_ms_max, claimed))
 }
 
 /// Whether an entry for one of the `digest` identities in `ids` grants read permission.
@@ -476,6 +481,7 @@ fn encode_changes(
     let mut bytes = 0;
     let mut ahead = consumer.ahead.take();
     let mut age_limit = consumer.age_limit;
+    age_limit.take_if(|limit| limit.is_lifted(history));
     let mut refusal = None;
     let mut first_position = None;
     let scope = ReaderScope {
