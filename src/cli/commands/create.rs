@@ -5,7 +5,7 @@ use crate::error::CliError;
 use crate::path;
 use crate::subtree::acls::names_caller;
 use crate::subtree::default_acl::DefaultAcl;
-use crate::subtree::parents::{AnonymousWriter, NewParents, create_parents_with};
+use crate::subtree::parents::{AnonymousWriter, NewParents};
 use crate::terminal::input::DataInput;
 use clap::Args;
 use falconer_host::escape::Escaped;
@@ -67,26 +67,14 @@ impl CreateArgs {
         let full_path = connection.full_path(path);
         let acl = self.acl.as_ref();
         let parents = NewParents::of(connection, &full_path, self.default.given(), acl)?;
-        let anonymous = if self.ephemeral || acl.is_some_and(|acl| names_caller(&acl.list())) {
-            AnonymousWriter::Unchanged
+        let create_node = |session: &mut ClientConnection| self.create_node(session, path, data);
+        if acl.is_some_and(|acl| names_caller(&acl.list())) {
+            parents.create_above(connection, AnonymousWriter::Unchanged, create_node)
+        } else if self.ephemeral {
+            parents.create_above_ephemeral(connection, create_node)
         } else {
-            AnonymousWriter::OtherSession
-        };
-        parents.create_with(connection, anonymous, |session, parent_acl| {
-            let mut created = Vec::new();
-            if !parents.paths().is_empty() {
-                created = create_parents_with(session, &full_path, parent_acl.list())?;
-            }
-            let node = self.create_node(session, path, data);
-            if node.is_err() {
-                // Their final ACL may keep this client from trying again, or from deleting them.
-                for parent in created.iter().rev() {
-                    let path = parent.as_str().into();
-                    let _ = session.call(&Request::Delete { path, version: 0 }, parent);
-                }
-            }
-            node
-        })
+            parents.create_above(connection, AnonymousWriter::OtherSession, create_node)
+        }
     }
 
     fn mode(&self) -> CreateMode {

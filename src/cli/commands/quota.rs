@@ -4,12 +4,12 @@
 use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
 use crate::path;
-use crate::subtree::parents::create_parents;
+use crate::subtree::parents::create_shared_parents;
 use clap::Args;
 use falconer_tree::QuotaValues;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
+use falconer_wire::request::{CreateRequest, Request};
 use serde::Serialize;
 use std::io::Write;
 use std::time::Duration;
@@ -259,14 +259,14 @@ fn write(
         };
         return connection.call(&request, &limits_node).map(drop);
     }
-    create_parents(connection, &limits_node)?;
+    let acl = create_shared_parents(connection, &limits_node)?;
     // The server computes the current usage when the stats node is created.
     for (name, text) in [(LIMITS, text.as_str()), (STATS, "count=0,bytes=0")] {
         let node = quota_path(connection, path, name);
         let create = CreateRequest {
             path: node.as_str().into(),
             data: Some(text.as_bytes()),
-            acl: OPEN_ACL,
+            acl: acl.list(),
             mode: CreateMode::Persistent,
         };
         match connection.call(&Request::Create(create), &node) {

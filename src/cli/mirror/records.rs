@@ -12,10 +12,10 @@ use crate::error::CliError;
 use crate::path::{below, child};
 use crate::recipes::own_name;
 use crate::subtree::continuity::NodeStamp;
-use crate::subtree::parents::create_parents;
+use crate::subtree::parents::create_shared_parents;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
+use falconer_wire::request::{CreateRequest, Request};
 use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
 use std::thread::sleep;
@@ -65,14 +65,14 @@ pub(super) fn lock(
     limiter: &MirrorRateLimiter,
 ) -> Result<(), CliError> {
     let node = child(RUNNING, &name(top));
-    create_parents(connection, &node)?;
+    let acl = create_shared_parents(connection, &node)?;
     let name = own_name();
     let until = Instant::now() + connection.session_timeout() + EXPIRY_SLACK;
     loop {
         let create = CreateRequest {
             path: node.as_str().into(),
             data: Some(name.as_bytes()),
-            acl: OPEN_ACL,
+            acl: acl.list(),
             mode: CreateMode::Ephemeral,
         };
         match connection.call(&Request::Create(create), &node) {
@@ -163,11 +163,11 @@ pub(super) fn write(
     copied: &[u8],
 ) -> Result<(), CliError> {
     let node = node(top);
-    create_parents(connection, &node)?;
+    let acl = create_shared_parents(connection, &node)?;
     let create = CreateRequest {
         path: node.as_str().into(),
         data: Some(copied),
-        acl: OPEN_ACL,
+        acl: acl.list(),
         mode: CreateMode::Persistent,
     };
     match connection.call(&Request::Create(create), &node) {

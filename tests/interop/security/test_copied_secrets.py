@@ -10,9 +10,10 @@ import prerequisites
 import pytest
 import servers
 import wire
+from command_line import connected
 from copies import SETTINGS, TYPED_STAT, falconer, start, with_admin_port
 from kazoo.exceptions import NoAuthError, NoNodeError
-from kazoo.security import OPEN_ACL_UNSAFE, READ_ACL_UNSAFE, make_acl, make_digest_acl, make_digest_acl_credential
+from kazoo.security import OPEN_ACL_UNSAFE, READ_ACL_UNSAFE, Permissions, make_acl, make_digest_acl, make_digest_acl_credential
 from lockstep_proxy import Disconnect, LockstepProxy
 from sessions import end, kazoo_client
 
@@ -316,15 +317,59 @@ def test_a_failed_create_leaves_no_protected_parents(make_server):
     assert subprocess.run(create).returncode == 0
 
 
-def test_new_parents_are_protected_without_a_temporary_identity(make_server):
-    """A server may refuse digests, and an ephemeral node needs the shell's own session."""
+def granted_to_strangers(site, root):
+    """Returns the entries beyond read for everyone or for an address, in the ACLs below `root`."""
+    nodes = site.nodes(root).items()
+    entries = {(path, entry.id.id, entry.perms) for path, (_, acl) in nodes for entry in acl if entry.id.scheme in ("world", "ip")}
+    return {(path, name, perms) for path, name, perms in entries if path and perms != Permissions.READ}
+
+
+def test_an_anonymous_shell_opens_the_parents_of_an_ephemeral_node_to_nobody_else(target):
+    root, granted = new_root(target), set()
+    script = f"create -e -p {root}/a/b/x secret {ANN_TEXT}\nephemerals\nwhoami\n"
+    with LockstepProxy(target.server.port, lambda *_: granted.update(granted_to_strangers(target, root))) as proxy:
+        output = falconer("shell", "--server", proxy.hosts, stdin=script.encode()).stdout.decode()
+    assert output.split() == [f"{root}/a/b/x", f"{root}/a/b/x", "ip:", "127.0.0.1"]
+    assert granted == {("/a/b", "127.0.0.1", Permissions.CREATE)}
+    assert target.nodes(f"{root}/a") == {path: (b"", [ANN, *READ_ACL_UNSAFE]) for path in ("", "/b")}
+
+
+def test_without_digests_new_parents_admit_only_the_writers_address(make_server):
     server = make_server({"DigestAuthenticationProvider.enabled": "false"}).start()
-    acl = "ip:192.0.2.1:cdrwa"
-    falconer("create", "-p", "/create/x", "", acl, "--server", server.hosts)
-    falconer("load", "/load/x", "--server", server.hosts, stdin=b'{"path":"/","acl":"%s"}' % acl.encode())
-    falconer("shell", "--server", server.hosts, stdin=f"create -e -p /shell/x data {acl}\n".encode())
+    acl, seen = "ip:192.0.2.1:cdrwa", set()
+
+    def note_acls(*_):
+        for parent in set(watcher.get_children("/")) - {"zookeeper"}:
+            seen.update((entry.id.id, entry.perms) for entry in watcher.get_acls(f"/{parent}")[0])
+
+    with connected(server.hosts) as watcher, LockstepProxy(server.port, note_acls) as proxy:
+        falconer("create", "-p", "/create/x", "", acl, "--server", proxy.hosts)
+        falconer("load", "/load/x", "--server", proxy.hosts, stdin=b'{"path":"/","acl":"%s"}' % acl.encode())
+        falconer("shell", "--server", proxy.hosts, stdin=f"create -e -p /shell/x data {acl}\n".encode())
+    writer = Permissions.CREATE | Permissions.DELETE | Permissions.ADMIN
+    assert seen == {("192.0.2.1", Permissions.ALL), ("anyone", Permissions.READ), ("127.0.0.1", writer)}
     for parent in ("/create", "/load", "/shell"):
         assert falconer("getacl", parent, "--server", server.hosts).stdout.decode().split() == [acl, "world:anyone:r"]
+
+
+def test_quotas_and_the_records_of_mirrors_are_as_protected_as_their_parents(source, target):
+    site = Site(servers.Server(settings={**SETTINGS, **SUPER}, apache=target.server.apache).start())
+    try:
+        root = new_root(source, site)
+        for path in ("/", "/zookeeper/quota"):
+            site.admin.set_acls(path, [*READ_ACL_UNSAFE, WRITER, ANN])
+        # The second user continues the work of the first.
+        for limit, user in enumerate(("writer", "ann"), 5):
+            caller = ("--server", site.server.hosts, "--auth", f"digest:{user}:secret")
+            falconer(*mirror_words(source, root, root, "--once"), *caller)
+            falconer("setquota", "-n", limit, root, *caller)
+        for top in ("/falconer-mirrors", f"/zookeeper/quota{root}"):
+            nodes = site.nodes(top)
+            assert len(nodes) >= 3
+            for path, (_, acl) in nodes.items():
+                assert {(entry.id.id, entry.perms) for entry in acl} == {("anyone", 1), (WRITER.id.id, 31), (ANN.id.id, 31)}, path
+    finally:
+        site.remove()
 
 
 def test_new_parents_above_a_chroot_are_protected(target):

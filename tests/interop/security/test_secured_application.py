@@ -102,7 +102,7 @@ def test_the_commands_of_the_reference(app):
     for command, shown in examples("docs/reference/cli.md"):
         if "setquota" in command:
             assert "/zookeeper/quota" in app.run(command, code=1)
-            app.site.run("ops", command.replace(" /", " /app/") + "; falconer setacl -R /zookeeper/quota world:anyone:r")
+            app.site.run("ops", command.replace(" /", " /app/"))
             continue
         output = app.run(command)
         if "jsonl" in command:

@@ -167,8 +167,7 @@ def test_the_commands_of_the_operating_pages(site):
     assert site.run("app", "falconer get /db") == "host=db2"
 
     set_quota, *others = re.findall(r"^    (falconer .*)", (servers.ROOT / "docs/operating/limit-clients.md").read_text(), re.MULTILINE)
-    (protect,) = re.findall(r"`(falconer setacl .*)`", (servers.ROOT / SECURE).read_text())
-    site.run("ops", f"{set_quota}; {protect}")
+    site.run("ops", set_quota)
     site.run("app", "falconer delquota /", code=1)
     site.run("app", "falconer create /counted")
     assert re.search(r"3 +100", site.run("ops", "\n".join(others)))
