@@ -176,6 +176,16 @@ impl Journal {
         free && (self.space.has_available() || self.fits(self.frame_bytes_max()))
     }
 
+    /// Returns how many bytes of frames the log is sure to take without a new snapshot or more disk
+    /// space.
+    pub fn assured_bytes(&self) -> u64 {
+        if self.space.has_spare_segment() {
+            self.frame_bytes_max()
+        } else {
+            0
+        }
+    }
+
     /// Returns whether a frame, followed by a durability mark, fits in the current segment. Any
     /// frame fits in an empty one, whose file it may extend.
     fn fits(&self, frame_bytes: u64) -> bool {

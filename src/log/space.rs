@@ -160,6 +160,11 @@ impl LogSpace {
         self.slots.blank_count() > 0 || self.available() > 0
     }
 
+    /// Returns whether a slot remains available after the next segment has started.
+    pub(super) fn has_spare_segment(&self) -> bool {
+        self.available() >= READY_SLOTS && !self.low()
+    }
+
     /// Counts the blank slots, plus up to `READY_SLOTS` segments that hold nothing after `zxid`.
     fn slots_before(&self, zxid: Zxid) -> usize {
         let segments = self.slots.segments();

@@ -154,7 +154,7 @@ impl Zab {
 
     /// Returns the frame length of the batch that [`Zab::next_batch`] would return.
     pub fn next_frame_bytes(&self) -> Option<usize> {
-        self.cx.log.next_queued().map(|batch| batch.frame().len())
+        self.cx.log.next_for_log().map(|batch| batch.frame().len())
     }
 
     /// Returns how long a follower has been waiting for its disk to accept a batch or a promise,

@@ -638,6 +638,20 @@ impl Sequencer {
         }
     }
 
+    /// See [`Zab::commit_ahead_of_log`]. Call once the log has taken what it can.
+    pub fn commit_ahead_of_log(&mut self, assured_bytes: usize, now_ms: u64) {
+        // Pacing holds batches back so that they are not applied.
+        if self.pinned.pause_end_ms().is_none() {
+            self.cx.zab.commit_ahead_of_log(assured_bytes, now_ms);
+            self.drain_zab_effects(now_ms);
+        }
+    }
+
+    /// See [`Zab::on_log_replaced`].
+    pub(crate) fn on_log_replaced(&mut self) {
+        self.cx.zab.on_log_replaced();
+    }
+
     /// Reports that the local log is durable up to `position`.
     pub fn on_durable(&mut self, position: LogPosition, now_ms: u64) {
         self.cx.zab.on_durable(position, now_ms);

@@ -36,6 +36,10 @@ struct TestEnsemble {
     now_ms: u64,
     /// Partitioned from all other servers.
     cut: u16,
+    /// The server whose log takes no batch.
+    hung: u16,
+    /// See `Journal::assured_bytes`.
+    assured_bytes: usize,
 }
 
 /// A client connection on some server's shard, and its number of requests.
@@ -95,6 +99,8 @@ impl TestEnsemble {
             members: (1..=3).map(member).collect(),
             now_ms: 0,
             cut: 0,
+            hung: 0,
+            assured_bytes: usize::MAX,
         };
         for (id, member) in &mut ensemble.members {
             for peer in (1..=3).filter(|peer| peer != id) {
@@ -149,12 +155,18 @@ impl TestEnsemble {
         if let Some(check) = sequencer.next_check() {
             sequencer.checked(check.run(state));
         }
-        while let Some(batch) = sequencer.next_batch() {
+        while id != self.hung
+            && let Some(batch) = sequencer.next_batch()
+        {
             let batch = Arc::new(batch);
             sequencer.on_appended(batch.clone(), now_ms);
             sequencer.on_durable(batch.position(), now_ms);
         }
+        sequencer.commit_ahead_of_log(self.assured_bytes, now_ms);
         sequencer.flush(now_ms);
+        if id == self.hung {
+            sequencer.assert_invariants();
+        }
         while let Some(effect) = self.members.get_mut(&id).unwrap().sequencer.next_effect() {
             self.effect(id, effect);
         }
@@ -680,4 +692,65 @@ fn a_deferred_request_goes_to_the_next_leader() {
     let (mut ensemble, _) = three_large_removals();
     ensemble.lose_leader(2);
     assert_eq!(subtrees_left(&ensemble), [false, false, true]);
+}
+
+/// Returns an ensemble in which the log of follower 1 hangs, and a function that writes through it.
+fn with_hung_log() -> (TestEnsemble, impl FnMut(&mut TestEnsemble)) {
+    let mut ensemble = TestEnsemble::new();
+    let mut client = requester(1, 0);
+    let session = ensemble.create_session(&mut client);
+    ensemble.write(&mut client, session, Some("bob"), &create("/a"));
+    ensemble.hung = 1;
+
+    let write = move |ensemble: &mut TestEnsemble| {
+        ensemble.write(&mut client, session, None, &set("/a", -1));
+        ensemble.wait(100);
+    };
+    (ensemble, write)
+}
+
+#[test]
+fn a_follower_whose_log_hangs_applies_commits_but_acknowledges_none() {
+    let (mut ensemble, mut write) = with_hung_log();
+    let unacknowledged_txns =
+        |ensemble: &TestEnsemble| ensemble.members[&3].sequencer.stats().learners[0].behind_txns;
+    write(&mut ensemble);
+    write(&mut ensemble);
+    assert_eq!(ensemble.version(1, "/a"), 2);
+    assert_eq!(unacknowledged_txns(&ensemble), 2);
+
+    // Its clients move before the leader drops it.
+    ensemble.wait(4000);
+    assert!(!ensemble.members[&1].sequencer.takes_clients());
+
+    ensemble.hung = 0;
+    ensemble.wait(100);
+    assert_eq!(unacknowledged_txns(&ensemble), 0);
+    assert!(ensemble.members[&1].sequencer.takes_clients());
+}
+
+#[test]
+fn a_follower_whose_log_hangs_applies_nothing_that_needs_its_acknowledgement() {
+    let (mut ensemble, mut write) = with_hung_log();
+    ensemble.cut = 2;
+    write(&mut ensemble);
+    assert_eq!([1, 3].map(|id| ensemble.version(id, "/a")), [0, 0]);
+
+    ensemble.hung = 0;
+    ensemble.settle();
+    assert_eq!([1, 3].map(|id| ensemble.version(id, "/a")), [1, 1]);
+}
+
+#[test]
+fn a_follower_applies_no_more_than_its_log_is_sure_to_take() {
+    let (mut ensemble, mut write) = with_hung_log();
+    ensemble.assured_bytes = 2 * falconer_wire::limits::BLOCK_BYTES;
+    for _ in 0..4 {
+        write(&mut ensemble);
+    }
+    assert_eq!([1, 3].map(|id| ensemble.version(id, "/a")), [2, 4]);
+
+    ensemble.hung = 0;
+    ensemble.settle();
+    assert_eq!(ensemble.version(1, "/a"), 4);
 }

@@ -2,6 +2,7 @@
 //! the leader directs, then append batches in order. An observer may receive them from a relay
 //! (`relay`). A follower acknowledges only durable batches and never truncates committed ones.
 
+mod ahead;
 mod conflict;
 mod relaying;
 mod silence;

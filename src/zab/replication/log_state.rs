@@ -18,9 +18,13 @@ pub(crate) struct LogState {
     committed: Zxid,
     /// The last batch returned by [`LogState::publish`].
     published: Zxid,
-    /// Batches received but not yet passed to the log, and since when the log has taken none of
-    /// them.
+    /// Batches received but not yet appended.
     queue: VecDeque<Batch>,
+    /// Committed batches that count as appended, although the log has yet to take them. They
+    /// precede `queue`.
+    ahead: VecDeque<Arc<Batch>>,
+    ahead_bytes: usize,
+    /// Since when the log has taken no batch from `ahead` or `queue`.
     queued_since_ms: u64,
     /// Appended batches that are not yet both durable and published.
     recent: VecDeque<Arc<Batch>>,
@@ -42,6 +46,8 @@ impl LogState {
             committed,
             published: committed,
             queue,
+            ahead: VecDeque::new(),
+            ahead_bytes: 0,
             queued_since_ms: 0,
             recent,
             unsynced,
@@ -81,6 +87,12 @@ impl LogState {
                 .front()
                 .is_none_or(|batch| batch.header().prev_chain == appended.chain),
             "queued batches continue the log"
+        );
+        assert!(
+            self.ahead.back().is_none_or(|batch| {
+                batch.position() == appended && appended.zxid == self.committed
+            }),
+            "only committed batches are ahead of the log"
         );
     }
 
@@ -143,32 +155,58 @@ impl LogState {
     }
 
     pub(crate) fn enqueue(&mut self, batch: Batch, now_ms: u64) {
-        if self.queue.is_empty() {
+        if self.next_for_log().is_none() {
             self.queued_since_ms = now_ms;
         }
         self.queue.push_back(batch);
     }
 
+    /// Takes [`LogState::next_for_log`]. The log writes into a batch, so it gets a copy of one that
+    /// is already shared.
     pub(crate) fn dequeue(&mut self, now_ms: u64) -> Option<Batch> {
         self.queued_since_ms = now_ms;
-        self.queue.pop_front()
+        let Some(batch) = self.ahead.pop_front() else {
+            return self.queue.pop_front();
+        };
+        self.ahead_bytes -= batch.frame().len();
+        Some(Arc::unwrap_or_clone(batch))
     }
 
     pub(crate) fn next_queued(&self) -> Option<&Batch> {
         self.queue.front()
     }
 
+    pub(crate) fn next_for_log(&self) -> Option<&Batch> {
+        self.ahead.front().map(Arc::as_ref).or(self.queue.front())
+    }
+
     pub(crate) fn clear_queue(&mut self) {
         self.queue.clear();
     }
 
-    /// Returns how long the log has taken none of the queued batches.
+    /// Takes the next queued batch if it ends at or before `committed`, and if no more than
+    /// `bytes_max` are then ahead of the log. The caller appends and commits it.
+    pub(crate) fn take_ahead(&mut self, committed: Zxid, bytes_max: usize) -> Option<Arc<Batch>> {
+        let batch = self.queue.pop_front_if(|batch| {
+            batch.position().zxid <= committed
+                && self.ahead_bytes + batch.frame().len() <= bytes_max
+        })?;
+        self.ahead_bytes += batch.frame().len();
+        let batch = Arc::new(batch);
+        self.ahead.push_back(batch.clone());
+        Some(batch)
+    }
+
+    /// Drops the batches that continue a log which a snapshot has replaced.
+    pub(crate) fn clear_ahead(&mut self) {
+        self.ahead.clear();
+        self.ahead_bytes = 0;
+    }
+
+    /// Returns how long the log has taken none of the batches that wait for it.
     pub(crate) fn stalled_ms(&self, now_ms: u64) -> u64 {
-        if self.queue.is_empty() {
-            0
-        } else {
-            now_ms.saturating_sub(self.queued_since_ms)
-        }
+        self.next_for_log()
+            .map_or(0, |_| now_ms.saturating_sub(self.queued_since_ms))
     }
 
     // ---- progress

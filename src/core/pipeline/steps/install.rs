@@ -95,6 +95,7 @@ impl Pipeline {
             "the sequencer fetches one snapshot at a time"
         );
         // The snapshot already includes these batches.
+        self.sequencer.on_log_replaced();
         self.shard_messages
             .retain(|message| !matches!(message, ShardMessage::Batch(_)));
         if !self.unapplied.is_empty() {

@@ -339,6 +339,10 @@ impl Pipeline {
         self.check_long_request();
         self.hold_or_release_open_batch(now);
         self.append(now);
+        if self.sequencer.zab().log_stalls_ms() > 0 {
+            let assured_bytes = self.journal.assured_bytes() as usize;
+            self.sequencer.commit_ahead_of_log(assured_bytes, now.ms);
+        }
 
         // After the append, because a batch carries the commit zxid and saves a message.
         self.sequencer.flush(now.ms);
