@@ -699,8 +699,11 @@ impl SimClient {
                 self.waiting -= 1;
                 self.renewed_ms = self.sent_ms.pop_front();
                 self.tally.replies += 1;
-                self.last_zxid = zxid;
-                self.reply_zxid = zxid;
+                // A ping that overtakes other requests shows no zxid.
+                if zxid != Zxid::ZERO {
+                    self.last_zxid = zxid;
+                    self.reply_zxid = zxid;
+                }
                 if request.is_write() {
                     self.tally.writes_acknowledged += 1
                 } else {

@@ -246,9 +246,21 @@ impl ClientChecker {
 
     fn reply(&mut self, link: CheckedConnId, header: &ReplyHeader, record: &[u8]) -> CheckedFrame {
         let conn = self.conns.get_mut(&link).expect("a live connection");
-        let Some(waiting) = conn.waiting.pop_front() else {
+        // The pings of a local session may overtake its writes, and then show no zxid.
+        let may_overtake = header.xid == xids::PING && conn.local_password.is_some();
+        let mut requests = conn.waiting.iter();
+        let index = requests.position(|waiting| !may_overtake || waiting.xid == xids::PING);
+        let Some(waiting) = index.and_then(|index| conn.waiting.remove(index)) else {
             violated("E2", format_args!("response without a request: {header:?}"))
         };
+        if may_overtake && (header.zxid, header.err) == (0, Code::OK) && record.is_empty() {
+            return CheckedFrame::Reply {
+                ask: waiting.request,
+                zxid: Zxid::ZERO,
+                err: header.err,
+                record: Vec::new(),
+            };
+        }
         if waiting.xid != header.xid {
             violated(
                 "E2",

@@ -9,7 +9,7 @@ pytestmark = [pytest.mark.time_limit(240), pytest.mark.falconer_only("ZooKeeper'
 
 # No outcome of these scenes depends on a delay of less than several seconds.
 @pytest.mark.needs("zookeeper")
-@pytest.mark.parametrize("name", ["pause-beyond-sync-limit", "lost-quorum-with-local-readers"])
+@pytest.mark.parametrize("name", ["pause-beyond-sync-limit", "lost-quorum-with-local-sessions"])
 def test_a_fault_costs_clients_no_more_than_on_any_other_server(name):
     scene = harm_scenes.BY_NAME[name]
     seed, others = harm_campaign.recorded(scene)

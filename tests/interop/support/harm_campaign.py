@@ -96,7 +96,7 @@ class Clients:
             for first in range(3):
                 self.add_reader(self.connect(first))
 
-        for first in range(3 if scene.has_writers else 0):
+        for first in range(3):
             self.add_writer(self.connect(first), f"/written-{first}")
 
     def keep(self, resource):

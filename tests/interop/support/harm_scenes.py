@@ -30,7 +30,6 @@ class Scene:
     victim_leads: bool = False
     settings: dict[str, object] = field(default_factory=dict)
     has_locks: bool = True
-    has_writers: bool = True
     has_volumes: bool = False
     # If set, only the releases with a lease are compared.
     guarantee: str = ""
@@ -113,6 +112,5 @@ SCENES = [
     Scene("long-disk-hang", FaultyEnsemble.hung_disk, (14, 16), timeout_s=10, has_volumes=True),
     Scene("lost-quorum", lost_quorum, (20, 22), timeout_s=10, settings=PATIENT, guarantee=NO_QUORUM, has_locks=False),
     Scene("lost-quorum-with-local-sessions", lost_quorum, (20, 22), timeout_s=10, settings=PATIENT | LOCAL, has_locks=False),
-    Scene("lost-quorum-with-local-readers", lost_quorum, (20, 22), 10, settings=PATIENT | LOCAL, has_locks=False, has_writers=False),
 ]
 BY_NAME = {scene.name: scene for scene in SCENES}

@@ -24,12 +24,12 @@ impl Sequencer {
         now: Now<'_>,
     ) {
         let origin = self.cx.origin(shard, submit);
-        if self.cx.config.local.enabled
-            && self
-                .local
-                .handle(&mut self.cx, &origin, submit, now.state, now.ms)
-        {
-            return;
+        if self.cx.config.local.enabled {
+            let is_reachable = self.accepts_handshakes(now.ms);
+            let (local, cx) = (&mut self.local, &mut self.cx);
+            if local.handle(cx, &origin, submit, is_reachable, now.state, now.ms) {
+                return;
+            }
         }
 
         if let Some(leader) = self

@@ -265,12 +265,13 @@ impl LocalSessions {
     }
 
     /// Creates, moves or closes a local session. Returns false if the request must go to the
-    /// leader.
+    /// leader. `is_reachable`: the server is open to all clients.
     pub(crate) fn handle(
         &mut self,
         cx: &mut SequencerContext,
         origin: &Origin,
         submit: &SubmitRequest<'_>,
+        is_reachable: bool,
         state: &TreeView,
         now_ms: u64,
     ) -> bool {
@@ -312,6 +313,10 @@ impl LocalSessions {
                     }
                     // A read-only client, and there is no leader to look its session up.
                     None if !cx.gate.is_open() => SequencerResponse::Drop,
+                    // Without a lease, the shard has only passed it on because it might be local.
+                    None if !is_reachable && state.session(submit.session).is_none() => {
+                        SequencerResponse::Drop
+                    }
                     None => return false,
                 }
             }

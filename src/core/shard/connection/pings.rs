@@ -1,7 +1,7 @@
-//! Answers pings out of order while a connection's requests are delayed on purpose, so that its
-//! client does not time out. Clients match these responses by their xid alone.
+//! Answers pings out of order while a connection's requests are delayed and its client is better
+//! off waiting than timing out. Clients match these responses by their xid alone.
 
-use super::conn::{ClientConn, split_header};
+use super::conn::{ClientConn, QueuedRequest, split_header};
 use crate::conn_id::ConnId;
 use crate::shard::context::ShardContext;
 use falconer_wire::code::Code;
@@ -28,6 +28,24 @@ impl ShardContext {
             self.send_to(id, |cx, conn| answer_pings(cx, conn, Zxid::ZERO));
         }
     }
+
+    /// Returns whether a local session has waited long for a quorum. If its client timed out, it
+    /// would lose the session on the next server.
+    pub(crate) fn may_ping_overtake(&self, conn: &ClientConn) -> bool {
+        let Some(QueuedRequest::Submitted(oldest)) = conn.pending.front() else {
+            return false;
+        };
+        let waited_ms = self.now_us.saturating_sub(oldest.at_us) / 1000;
+        waited_ms >= conn.session.timeout_ms() as u64 / 8 && self.needs_no_lease(conn)
+    }
+
+    /// Responds to a ping with the zxid `seen`, ahead of the connection's earlier requests.
+    pub(crate) fn answer_ping(&mut self, conn: &mut ClientConn, xid: i32, seen: Zxid) {
+        self.actions.attach_output(conn);
+        response::reply(&mut conn.output.frames, xid, seen, Code::OK);
+        self.metrics
+            .on_response(conn, xid, opcode::PING, seen, self.now_us);
+    }
 }
 
 /// Answers the pings in the input with the zxid `seen`, and removes them.
@@ -41,10 +59,7 @@ pub(crate) fn answer_pings(cx: &mut ShardContext, conn: &mut ClientConn, seen: Z
             let end = bytes.len() - frames.rest().len();
             conn.input.add(&bytes[kept..end - 4 - frame.len()]);
             kept = end;
-            cx.actions.attach_output(conn);
-            response::reply(&mut conn.output.frames, xid, seen, Code::OK);
-            cx.metrics
-                .on_response(conn, xid, opcode::PING, seen, cx.now_us);
+            cx.answer_ping(conn, xid, seen);
         }
     }
     if kept == 0 {

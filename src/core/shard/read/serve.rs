@@ -24,6 +24,7 @@ use falconer_wire::limits::{SMALL_SHARE, TURN_WORK_MAX};
 use falconer_wire::record::xid as xids;
 use falconer_wire::request::{Request, opcode};
 use falconer_wire::response;
+use falconer_wire::zxid::Zxid;
 use std::rc::Rc;
 
 /// Output may reach this multiple of `output_bytes_max` for responses that cannot be delayed.
@@ -74,6 +75,11 @@ impl LocalReads<'_> {
         let Some((xid, _, body)) = split_header(frame) else {
             unreachable!("header was already parsed")
         };
+        if op == opcode::PING && self.cx.may_ping_overtake(conn) {
+            falconer_wire::mark!("ping overtakes the write of a local session");
+            self.cx.answer_ping(conn, xid, Zxid::ZERO);
+            return Ok(());
+        }
         let large_bytes = self.cx.large_response_bytes(op, body);
         if let Some(bytes) = large_bytes
             && !self.cx.reserve_memory(conn, bytes)?

@@ -1,4 +1,4 @@
-//! The session of one connection. Only the handshake and the session table change it.
+//! The session of one connection. Only the modules of `session` change it.
 
 #[derive(Default)]
 pub struct ConnSession {
@@ -12,6 +12,8 @@ pub struct ConnSession {
     pub(super) reader_heard_ms: Option<u64>,
     /// The client has been active since the sequencer was last told.
     pub(super) is_touched: bool,
+    /// The connection has submitted a write that makes a local session global.
+    pub(super) has_asked_for_upgrade: bool,
 }
 
 impl ConnSession {
@@ -34,6 +36,10 @@ impl ConnSession {
 
     pub(crate) fn is_read_only(&self) -> bool {
         self.reader_heard_ms.is_some()
+    }
+
+    pub(crate) fn on_ephemeral_create(&mut self) {
+        self.has_asked_for_upgrade = true;
     }
 
     /// Returns whether the client has been active since the sequencer was last told, and forgets it.

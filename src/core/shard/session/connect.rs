@@ -56,7 +56,13 @@ impl Handshakes {
             Some(request) if conn.session.accepts_read_only && !cx.is_writable() => {
                 self.accept_read_only(cx, conn, request)
             }
-            Some(request) if !cx.lease.covers(request.timeout_ms) => cx.close(conn),
+            // Any other server would tell the client of a local session that it has expired.
+            Some(request)
+                if !cx.lease.covers(request.timeout_ms)
+                    && !cx.is_tied_to_server(request.session) =>
+            {
+                cx.close(conn)
+            }
             // In the pipeline, it could move the session long after the client has gone elsewhere.
             Some(request) if cx.open && cx.needs_quorum_for_handshakes() => {
                 conn.phase = ConnPhase::Parked {

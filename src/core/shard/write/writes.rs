@@ -105,6 +105,9 @@ impl WriteAdmission {
         if self.has_lookups() {
             cx.submits.attach_lookups(&cx.state, &request);
         }
+        if cx.config.local_sessions && request.makes_ephemeral() {
+            conn.session.on_ephemeral_create();
+        }
         cx.submit(conn, xid, op, body, &echo, cost);
         cx.metrics
             .sample(conn, &conn.ids, frame, 0, cost, cx.now_us);

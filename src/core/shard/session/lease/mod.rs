@@ -79,7 +79,30 @@ impl ShardLease {
     }
 }
 
+/// Returns whether a request in flight may make the connection's local session a global one.
+fn may_be_upgrading(conn: &ClientConn) -> bool {
+    let is_submitted = |request: &QueuedRequest| matches!(request, QueuedRequest::Submitted(_));
+    conn.session.has_asked_for_upgrade && conn.pending.iter().any(is_submitted)
+}
+
 impl ShardContext {
+    /// Returns whether `session`, if it exists at all, is a local one that this server can keep.
+    ///
+    /// Its client gains nothing by leaving. A sequencer that runs closes the server to clients by
+    /// itself, after `leaderless_ms`.
+    pub(super) fn is_tied_to_server(&self, session: i64) -> bool {
+        self.config.local_sessions
+            && session != 0
+            && self.state.session(session).is_none()
+            && self.lease.server.is_sequencer_running(self.now_ms)
+    }
+
+    /// Returns whether no other server can expire the session of an open connection, or take it
+    /// over.
+    pub(crate) fn needs_no_lease(&self, conn: &ClientConn) -> bool {
+        self.is_tied_to_server(conn.session.id()) && !may_be_upgrading(conn)
+    }
+
     fn lease_verdict(&self, conn: &ClientConn) -> LeaseVerdict {
         let timeout_ms = match conn.phase {
             ConnPhase::Open | ConnPhase::Attaching => conn.session.timeout_ms(),
@@ -93,26 +116,25 @@ impl ShardContext {
             return LeaseVerdict::Respond;
         }
 
-        // A client that is still connecting loses nothing by trying another server.
+        // Only the sequencer's response shows whether the session that is being resumed is local.
+        let is_tied_to_server = self.is_tied_to_server(conn.session.id());
+        if conn.phase == ConnPhase::Attaching && is_tied_to_server {
+            return LeaseVerdict::Withhold;
+        }
+
+        // Any other client that is still connecting loses nothing by trying another server.
         if conn.phase != ConnPhase::Open || mutant!(DisconnectsWhenLeaseEnds) {
             return LeaseVerdict::Disconnect;
         }
 
-        // No other server can expire a local session or take it over, unless a write upgrades it.
-        // A sequencer that runs closes the server to clients by itself, after `leaderless_ms`.
-        let server = &self.lease.server;
-        let is_tied_to_server = self.config.local_sessions
-            && self.state.session(conn.session.id()).is_none()
-            && server.is_sequencer_running(self.now_ms);
-        let is_write = |request: &QueuedRequest| matches!(request, QueuedRequest::Submitted(_));
-        if is_tied_to_server && !conn.pending.iter().any(is_write) {
+        if self.needs_no_lease(conn) {
             return LeaseVerdict::Respond;
         }
 
         // The session can expire one timeout after the lease. Some clients never give up on a silent
         // server, and they too need time to move.
         let has_time = overrun_ms <= timeout_ms as u64 / 2;
-        if has_time && (is_tied_to_server || server.expects_renewal(self.now_ms)) {
+        if has_time && (is_tied_to_server || self.lease.server.expects_renewal(self.now_ms)) {
             LeaseVerdict::Withhold
         } else {
             LeaseVerdict::Disconnect

@@ -7,8 +7,9 @@ use crate::handoff::message::{
 };
 use crate::shard::{ConnectionCounts, ShardAction, ShardConfig};
 use falconer_tree::TreeState;
+use falconer_wire::create_mode::CreateMode;
 use falconer_wire::record::ConnectRequest;
-use falconer_wire::request::Request;
+use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
 use falconer_wire::zxid::Zxid;
 
 /// The lease lasts 6 s, and the connection at most 9 s longer.
@@ -35,17 +36,8 @@ impl TestShard {
         let mut shard = Shard::new(config, TreeState::new(false).publish(), shared);
         shard.on_leader_generation(0, true);
 
-        let conn = connect(&mut shard);
-        let terms = SessionParams {
-            timeout_ms: TIMEOUT_MS,
-            password: [1; 16],
-        };
-        shard.on_sequencer_message(FromSequencer::Answer {
-            conn,
-            sequence: 0,
-            after: Zxid::ZERO,
-            what: SequencerResponse::Attached { session: 7, terms },
-        });
+        let conn = connect(&mut shard, 0);
+        attach(&mut shard, conn);
 
         TestShard {
             shard,
@@ -90,7 +82,7 @@ impl TestShard {
     }
 }
 
-fn connect(shard: &mut Shard) -> ConnId {
+fn connect(shard: &mut Shard, session: i64) -> ConnId {
     let peer = "127.0.0.1:9".parse().unwrap();
     let conn = shard
         .accept(peer, ConnectionCounts::default(), [1; 16])
@@ -101,13 +93,27 @@ fn connect(shard: &mut Shard) -> ConnId {
         protocol_version: 0,
         last_zxid_seen: 0,
         timeout_ms: TIMEOUT_MS,
-        session: 0,
+        session,
         password: &[0; 16],
         read_only: None,
     }
     .encode(&mut frame);
     shard.receive(conn, &frame);
     conn
+}
+
+/// The sequencer completes the handshake.
+fn attach(shard: &mut Shard, conn: ConnId) {
+    let terms = SessionParams {
+        timeout_ms: TIMEOUT_MS,
+        password: [1; 16],
+    };
+    shard.on_sequencer_message(FromSequencer::Answer {
+        conn,
+        sequence: 0,
+        after: Zxid::ZERO,
+        what: SequencerResponse::Attached { session: 7, terms },
+    });
 }
 
 fn hangs(_: &ServerLease, _: u64) {}
@@ -172,7 +178,7 @@ fn a_paused_server_gets_time_to_renew() {
 fn a_silent_shard_refuses_new_connections() {
     let mut test = TestShard::new(false);
     test.run_until(7000, elects);
-    let conn = connect(&mut test.shard);
+    let conn = connect(&mut test.shard, 0);
     assert_eq!(test.shard.next_action(), Some(ShardAction::Close(conn)));
 }
 
@@ -196,12 +202,47 @@ fn a_local_session_needs_no_lease_while_the_sequencer_runs() {
 }
 
 #[test]
-fn a_local_session_with_a_write_in_flight_waits_as_long_as_it_may() {
+fn pings_keep_a_local_session_connected_while_its_request_waits_for_a_quorum() {
     let mut test = TestShard::new(true);
     test.run_until(1000, is_cut_off);
     test.send(&Request::Sync { path: "/".into() });
+    test.run_until(3000, is_cut_off);
+    assert_eq!(test.outcome(), (1000, None), "a short wait keeps the order");
+
+    test.run_until(30_000, is_cut_off);
+    assert_eq!(test.outcome(), (30_000, None));
+}
+
+#[test]
+fn a_local_session_with_an_upgrade_in_flight_waits_as_long_as_it_may() {
+    let mut test = TestShard::new(true);
+    test.run_until(1000, is_cut_off);
+    test.send(&Request::Create(CreateRequest {
+        path: "/e".into(),
+        data: None,
+        acl: OPEN_ACL,
+        mode: CreateMode::Ephemeral,
+    }));
     test.run_until(30_000, is_cut_off);
     assert_eq!(test.outcome(), (1000, Some(15_000)));
+}
+
+#[test]
+fn a_local_session_is_resumed_without_a_lease() {
+    let mut test = TestShard::new(true);
+    test.run_until(20_000, is_cut_off);
+    test.shard.closed(test.conn);
+    let new = connect(&mut test.shard, 0);
+    assert_eq!(test.shard.next_action(), Some(ShardAction::Close(new)));
+    test.shard.closed(new);
+
+    test.conn = connect(&mut test.shard, 7);
+    test.run_until(20_500, is_cut_off);
+    assert_eq!(test.outcome(), (20_000, None));
+
+    attach(&mut test.shard, test.conn);
+    test.run_until(21_000, is_cut_off);
+    assert_eq!(test.outcome(), (21_000, None));
 }
 
 /// The leader takes a second report as proof that the client has used the connection.
