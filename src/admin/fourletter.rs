@@ -10,7 +10,6 @@ pub use falconer_config::fourletter::{STATUS, Whitelist};
 use super::dump::{self, java_address};
 use super::escape::Lines;
 use super::keeper;
-use super::load_report::LoadReport;
 use super::metrics::{self, java_double};
 use super::sessions::MemberSessions;
 use super::stats::{ConnectionStats, ServerMode, ServerStats, SessionStats, VERSION};
@@ -99,7 +98,7 @@ pub fn answer(
         b"envi" => out = environment(stats),
         b"whis" => out.line(json(&stats.points)),
         b"wses" => out.line(json(&MemberSessions::of(stats))),
-        b"wtop" => out.line(json(&LoadReport::of(stats))),
+        b"wtop" => out.line(json(&stats.load_report())),
         b"wnod" => out.line(json(&stats.watchers)),
         &STATUS => out.line(json(&ServerStatus::of(stats, true))),
         // The admin thread asks the peers, unless there are none.

@@ -19,7 +19,6 @@ pub mod history;
 pub mod integrity;
 mod jackson;
 pub mod keeper;
-pub mod load_report;
 pub mod membership;
 pub mod metrics;
 pub mod node_history;

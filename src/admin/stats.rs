@@ -8,7 +8,7 @@ use super::integrity::IntegrityStatus;
 use super::obstacles::Obstacles;
 use super::refusals::Refusals;
 use super::threads::ThreadLoads;
-use super::top::{NamespaceTraffic, OTHER_NAMESPACES, Top};
+use super::top::{LoadReport, NamespaceTraffic, OTHER_NAMESPACES};
 use super::windows::{HistoryPoint, LatencyTotals, LatencyWindows};
 use super::write_path::WritePath;
 use falconer_config::reported::ReportedSettings;
@@ -128,7 +128,7 @@ pub struct ServerStats {
     pub quota_refusals: BTreeMap<String, u64>,
     /// Filled in for [`crate::fourletter::HISTORY`] and [`crate::fourletter::TOP`].
     pub points: Vec<HistoryPoint>,
-    pub top: Option<Top>,
+    pub top: Option<LoadReport>,
     /// Filled in for [`crate::fourletter::WATCHERS`].
     pub watchers: NodeWatchers,
     pub disks: Vec<DiskUsage>,
@@ -209,6 +209,14 @@ pub struct ProblemCounts {
 }
 
 impl ServerStats {
+    /// Returns the response to `wtop`.
+    pub fn load_report(&self) -> LoadReport {
+        LoadReport {
+            threads: self.resources.threads.iter().collect(),
+            ..self.top.clone().unwrap_or_default()
+        }
+    }
+
     /// Returns true if the server serves all clients, not only read-only ones.
     pub(crate) fn serves_all(&self) -> bool {
         self.serving && self.mode != ServerMode::ReadOnly

@@ -4,6 +4,7 @@
 //!
 //! Every list is bounded, regardless of the number of clients and paths.
 
+use super::threads::ThreadStats;
 use super::windows::{MINUTE_MS, TICK_MS};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -242,28 +243,31 @@ pub struct Slow {
     pub stages: Option<StageLatencies>,
 }
 
-/// The heaviest entries of each group, and the slowest requests.
+/// The response to `wtop`: the heaviest entries of each group, the slowest requests, and the threads
+/// that carry the load.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Top {
+pub struct LoadReport {
     pub addresses: Vec<TopEntry>,
     pub identities: Vec<TopEntry>,
     pub prefixes: Vec<TopEntry>,
     pub operations: Vec<TopEntry>,
     pub sessions: Vec<TopEntry>,
     pub slowest: Vec<Slow>,
+    pub threads: Vec<ThreadStats>,
 }
 
-impl Top {
+impl LoadReport {
     /// Adds another server's entries.
-    pub fn merge(&mut self, other: Top) {
-        let Top {
+    pub fn merge(&mut self, other: LoadReport) {
+        let LoadReport {
             addresses,
             identities,
             prefixes,
             operations,
             sessions,
             slowest,
+            threads,
         } = other;
         merge(&mut self.addresses, addresses);
         merge(&mut self.identities, identities);
@@ -271,6 +275,7 @@ impl Top {
         merge(&mut self.operations, operations);
         merge(&mut self.sessions, sessions);
         self.slowest = slowest_of(self.slowest.drain(..).chain(slowest));
+        self.threads.extend(threads);
     }
 }
 
@@ -370,8 +375,9 @@ impl TopTracker {
         &self.namespaces
     }
 
-    /// Returns the averages over the last minute, combined with the current `watches`.
-    pub fn top(&self, watches: impl Iterator<Item = LoadSample>) -> Top {
+    /// Returns the averages over the last minute, combined with the current `watches`. The report
+    /// has no threads.
+    pub fn top(&self, watches: impl Iterator<Item = LoadSample>) -> LoadReport {
         let ticks = self.ticks.len().max(1) as f64;
         let mut groups = grouped(watches);
         for (number, group) in groups.iter_mut().enumerate() {
@@ -400,13 +406,14 @@ impl TopTracker {
                 .iter()
                 .flat_map(|tick| tick.slowest.iter().cloned()),
         );
-        Top {
+        LoadReport {
             addresses,
             identities,
             prefixes,
             operations,
             sessions,
             slowest,
+            threads: Vec::new(),
         }
     }
 }

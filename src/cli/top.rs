@@ -12,9 +12,8 @@ use crate::terminal::interrupt::DeferredSignals;
 use crate::tls_options::TlsOptions;
 use clap::Args;
 use falconer_admin::fourletter;
-use falconer_admin::load_report::LoadReport;
 use falconer_admin::threads::ThreadStats;
-use falconer_admin::top::{Slow, Top, TopEntry};
+use falconer_admin::top::{LoadReport, Slow, TopEntry};
 use falconer_host::escape::Escaped;
 use falconer_runtime::logging::stderr_line;
 use falconer_runtime::survey::{SurveyOptions, four_letters, survey};
@@ -224,7 +223,7 @@ impl TopPoller {
                 }
             }
         }
-        all.top.merge(self.rates(counted));
+        all.merge(self.rates(counted));
         let responding = servers.iter().filter(|seen| seen.status.is_some()).count();
         let names: Vec<&str> = servers.iter().map(|seen| seen.address.as_str()).collect();
         let when = if self.before.is_empty() {
@@ -250,7 +249,7 @@ impl TopPoller {
     }
 
     /// Computes request rates by address from the current and the previous counts.
-    fn rates(&mut self, counted: HashMap<String, u64>) -> Top {
+    fn rates(&mut self, counted: HashMap<String, u64>) -> LoadReport {
         let since = self
             .at
             .replace(Instant::now())
@@ -271,9 +270,9 @@ impl TopPoller {
             requests_per_s,
             ..TopEntry::default()
         };
-        Top {
+        LoadReport {
             addresses: addresses.into_iter().map(share).collect(),
-            ..Top::default()
+            ..LoadReport::default()
         }
     }
 }
@@ -347,7 +346,6 @@ impl TopScreen {
         // `sum` would give -0 for an empty list.
         let per_second = report
             .load
-            .top
             .addresses
             .iter()
             .fold(0.0, |sum, share| sum + share.requests_per_s);
@@ -372,7 +370,7 @@ impl TopScreen {
             Line::from(GROUPS.iter().enumerate().map(tab).collect::<Vec<_>>()),
             tabs,
         );
-        let top = &report.load.top;
+        let top = &report.load;
         match self.group {
             0 => frame.render_widget(self.shares(&top.addresses), body),
             1 => frame.render_widget(self.shares(&top.identities), body),
@@ -588,7 +586,6 @@ mod tests {
         let report = poller.poll_once(&[zookeeper()]);
         let busy: Vec<_> = report
             .load
-            .top
             .addresses
             .iter()
             .map(|share| (share.name.as_str(), share.requests_per_s > 10.0))
@@ -618,19 +615,16 @@ mod tests {
             cpu_percent: requests_per_s,
             watches,
         };
-        let mut top = Top {
+        let mut top = LoadReport {
             addresses: vec![share("10.0.0.1", 1.0, 8)],
-            ..Top::default()
+            ..LoadReport::default()
         };
-        top.merge(Top {
+        top.merge(LoadReport {
             addresses: vec![share("10.0.0.2", 5.0, 9), share("10.0.0.1", 1.0, 8)],
-            ..Top::default()
+            ..LoadReport::default()
         });
         let report = TopReport {
-            load: LoadReport {
-                top,
-                threads: Vec::new(),
-            },
+            load: top,
             ..TopReport::default()
         };
         let mut view = TopScreen::default();

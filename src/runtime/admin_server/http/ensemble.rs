@@ -9,12 +9,11 @@ use falconer_admin::ServerStats;
 use falconer_admin::api::{EnsembleHistory, MergedResponse, ServerResponses};
 use falconer_admin::findings::SurveyedServer;
 use falconer_admin::fourletter::{HISTORY, TOP};
-use falconer_admin::load_report::LoadReport;
 use falconer_admin::membership;
 use falconer_admin::report::EnsembleReport;
 use falconer_admin::status::ServerStatus;
 use falconer_admin::stop_check::{SURVEY_PAUSE, StopCheck};
-use falconer_admin::top::Top;
+use falconer_admin::top::LoadReport;
 use falconer_admin::web::HttpResponse;
 use falconer_config::fourletter::STATUS;
 use serde::de::DeserializeOwned;
@@ -94,13 +93,13 @@ pub(super) async fn history(call: Call) -> Outcome {
 pub(super) async fn top(call: Call) -> Outcome {
     let responses = call
         .state
-        .query_members(TOP, Box::default(), |stats| LoadReport::of(&stats))
+        .query_members(TOP, Box::default(), |stats| stats.load_report())
         .await?;
     let mut merged = MergedResponse::of(responses, LoadReport::merge);
     let mask = call.path_mask().await;
-    let Top {
+    let LoadReport {
         prefixes, slowest, ..
-    } = &mut merged.answer.top;
+    } = &mut merged.answer;
     for path in prefixes
         .iter_mut()
         .map(|entry| &mut entry.name)
