@@ -4,9 +4,6 @@
 //! The output matches ZooKeeper's byte for byte, including the whitelist error, because scripts and
 //! dashboards parse it.
 
-pub use falconer_config::fourletter::{COMMANDS, PEER_STATUS};
-pub use falconer_config::fourletter::{STATUS, Whitelist};
-
 use super::dump::{self, java_address};
 use super::escape::Lines;
 use super::keeper;
@@ -14,6 +11,7 @@ use super::metrics::{self, java_double};
 use super::sessions::MemberSessions;
 use super::stats::{ConnectionStats, ServerMode, ServerStats, SessionStats, VERSION};
 use super::status::ServerStatus;
+use falconer_config::fourletter::{COMMANDS, PEER_STATUS, STATUS, Whitelist};
 use falconer_core::keeper::{API_VERSION, KeeperProfile};
 use serde::Serialize;
 use std::fmt::{self, Write};

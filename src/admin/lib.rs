@@ -37,11 +37,8 @@ pub mod web;
 mod windows;
 pub mod write_path;
 
-pub use falconer_core::timing::Latency;
 pub use stats::{
     CertificateStatus, ConnectionStats, HostInfo, LastSnapshot, Learner, Loading, MemoryParts,
-    ReplicationStats, ResourceStats, ServerMode, ServerStats, SessionStats, StatsListings, VERSION,
+    MemoryPressure, ProblemCounts, ReplicationStats, ResourceStats, ServerMode, ServerStats,
+    SessionStats, StatsListings, Symptoms, VERSION,
 };
-pub use stats::{MemoryPressure, ProblemCounts, Symptoms};
-
-pub use falconer_config::reported::ReportedSettings;

@@ -4,6 +4,7 @@
 //! directory scans and long connection lists therefore do not delay clients.
 
 use falconer_admin::api::{NodeWatchers, WATCHERS_MAX, Watcher};
+use falconer_config::fourletter::{PEER_STATUS, STATUS, Whitelist};
 use falconer_host::names::{host_name, kernel_release};
 
 use super::health::HealthMonitor;
@@ -28,17 +29,17 @@ use falconer_admin::status::{AdminListener, DiskUsage, MemoryUsage, ServerStatus
 use falconer_admin::top::{LoadSample, Slow, StageLatencies, TopTracker};
 use falconer_admin::write_path::WritePathWindow;
 use falconer_admin::{
-    CertificateStatus, HostInfo, LastSnapshot, Latency, MemoryParts, MemoryPressure,
-    ReportedSettings, ResourceStats, ServerMode, ServerStats, StatsListings, Symptoms, fourletter,
-    keeper, membership,
+    CertificateStatus, HostInfo, LastSnapshot, MemoryParts, MemoryPressure, ResourceStats,
+    ServerMode, ServerStats, StatsListings, Symptoms, fourletter, keeper, membership,
 };
+use falconer_config::reported::ReportedSettings;
 use falconer_config::{AdminSection, Settings};
 use falconer_core::conn_id::ConnId;
 use falconer_core::keeper::KeeperProfile;
 use falconer_core::sequencer::SequencerQueueStats;
 use falconer_core::shard::sampler::{RequestSample, SlowRequest};
 use falconer_core::shard::{self, ShardCounters, WatchSample};
-use falconer_core::timing::{LatencyHistogram, SizeStats, WriteStage};
+use falconer_core::timing::{Latency, LatencyHistogram, SizeStats, WriteStage};
 use falconer_core::watch::WatchTableCursor;
 use falconer_log::snapshot;
 use falconer_tree::TreeView;
@@ -150,12 +151,12 @@ pub(crate) fn start(
             } = query;
             match asker {
                 FourLetterRequester::Client { core, conn, .. }
-                    if word == fourletter::PEER_STATUS
+                    if word == PEER_STATUS
                         && peer_status
                             .as_ref()
                             .is_some_and(|thread| thread.send((core, conn)).is_ok()) => {}
                 // No client connection carries this request, so none is left out of the count.
-                FourLetterRequester::Peer(respond) if word == fourletter::STATUS => {
+                FourLetterRequester::Peer(respond) if word == STATUS => {
                     respond(handler.status(false));
                 }
                 FourLetterRequester::Client {
@@ -193,7 +194,7 @@ pub(crate) fn start(
     Ok(sender)
 }
 
-/// Starts the thread that answers [`fourletter::PEER_STATUS`]. The admin thread cannot wait for
+/// Starts the thread that answers [`PEER_STATUS`]. The admin thread cannot wait for
 /// peers, whose admin threads may be waiting for it. Clients that ask at the same time share one
 /// query.
 fn start_peer_status(server: Arc<ServerShared>) -> std::io::Result<mpsc::Sender<(usize, ConnId)>> {
@@ -207,7 +208,7 @@ fn start_peer_status(server: Arc<ServerShared>) -> std::io::Result<mpsc::Sender<
                     "{}\n",
                     serde_json::json!(query_peers::<serde_json::Value>(
                         &server,
-                        &fourletter::STATUS,
+                        &STATUS,
                         PEER_STATUS_WAIT
                     ))
                 );
@@ -227,7 +228,7 @@ struct AdminHandler {
     admin: AdminListener,
     server: Arc<ServerShared>,
     disk: Arc<FileDisk>,
-    allowed: fourletter::Whitelist,
+    allowed: Whitelist,
     enforces_authentication: bool,
     /// True if read-only clients are served while there is no leader.
     reads_without_leader: bool,
@@ -250,9 +251,9 @@ struct AdminHandler {
 }
 
 impl AdminHandler {
-    fn text(&mut self, word: [u8; 4], argument: &[u8], allowed: fourletter::Whitelist) -> String {
+    fn text(&mut self, word: [u8; 4], argument: &[u8], allowed: Whitelist) -> String {
         match word {
-            fourletter::STATUS => return self.status(true) + "\n",
+            STATUS => return self.status(true) + "\n",
             fourletter::REQUEST_LEADERSHIP if allowed.allows(word) => {
                 return keeper::requested(self.move_leadership(LeadershipMove::Here));
             }
@@ -283,7 +284,7 @@ impl AdminHandler {
     fn status(&mut self, asked_by_client: bool) -> String {
         let stats = match self.shared_status.take() {
             Some(stats) => stats,
-            None => self.collect_stats(fourletter::STATUS, &[]),
+            None => self.collect_stats(STATUS, &[]),
         };
         let status = ServerStatus::of(self.shared_status.insert(stats), asked_by_client);
         serde_json::to_string(&status).expect("serializable value")
@@ -305,7 +306,7 @@ impl AdminHandler {
             self.trace_mask = i64::from_be_bytes(*mask);
         }
         // A status decides whether a server may stop, so it must show a file that was just deleted.
-        if word == fourletter::STATUS {
+        if word == STATUS {
             self.disk.wait_for_file_check();
         }
         let reports = self.reports(word);
