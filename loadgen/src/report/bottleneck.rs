@@ -284,7 +284,7 @@ impl Report {
         thread: &ThreadUtilization,
         threads: &[ThreadUtilization],
     ) -> Bottleneck {
-        let stage = |thread: &ThreadUtilization| Stage::of(&thread.name, u32::MAX);
+        let stage = |thread: &ThreadUtilization| Stage::of(&thread.name);
         let siblings = || threads.iter().filter(|other| other.server == thread.server);
         let has_idle_shard = siblings().any(|other| {
             stage(other) == Stage::Shards && other.percent() < SATURATED_PERCENT / 2.0

@@ -87,7 +87,7 @@ pub(super) struct Run {
 impl Run {
     /// Returns `None` if no operation completed. The stages of an ensemble are those of its busiest
     /// server, from that server's own metrics.
-    pub(super) fn of(report: &Report, shards: u32, is_ensemble: bool) -> Option<Run> {
+    pub(super) fn of(report: &Report, is_ensemble: bool) -> Option<Run> {
         let all = report.all.as_ref().filter(|_| report.ops > 0)?;
         let costs: Vec<(&str, f64)> = if is_ensemble {
             let threads = || report.server_utilization.iter();
@@ -105,7 +105,7 @@ impl Run {
         let stage_us = STAGES.map(|stage| {
             costs
                 .iter()
-                .filter(|(name, _)| Stage::of(name, shards) == stage)
+                .filter(|(name, _)| Stage::of(name) == stage)
                 .fold(0.0, |sum, (_, us)| sum + us)
         });
 

@@ -2,7 +2,6 @@
 
 use super::machine::{Disk, Machine};
 use super::measurement::{Measure, Run, Trial, rate_text};
-use super::shards::SHARDS_KEY;
 use crate::args::{LoadArgs, LocalArgs};
 use crate::local::LocalBench;
 use crate::plan::PlanError;
@@ -110,9 +109,7 @@ impl<'a> Runner<'a> {
             self.machine.disk.fsync_us.get_or_insert(log.write_us);
         }
 
-        let shards = trial.settings.get(SHARDS_KEY);
-        let shards = shards.and_then(toml::Value::as_integer).unwrap_or(1) as u32;
-        let run = Run::of(&report, shards, self.bench.is_ensemble()).ok_or_else(|| {
+        let run = Run::of(&report, self.bench.is_ensemble()).ok_or_else(|| {
             PlanError::Refused(format!("the workload {name} completed no operations"))
         })?;
         self.done += 1;

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 /// The threads of the sequencer and of the apply stage.
 pub(super) const SERIAL_THREADS: u32 = 2;
-pub(super) const SHARDS_KEY: &str = "threads.shards";
+const SHARDS_KEY: &str = "threads.shards";
 
 /// The runs with one number of shards, one per round.
 #[derive(Serialize)]
