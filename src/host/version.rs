@@ -24,7 +24,7 @@ pub fn with_commit(version: &str) -> String {
     )
 }
 
-/// Returns the commit that [`with_commit`] appended. Release 0.2.0 reports none.
+/// Returns the commit that [`with_commit`] appended, if any.
 pub fn commit_of(version: &str) -> Option<&str> {
     version.split_once(COMMIT_PREFIX)?.1.split(',').next()
 }

@@ -167,7 +167,7 @@ impl SimPeerLinks {
 
     /// Returns the next event. An `Up` that follows a `Down` of the same peer waits for the next
     /// loop iteration.
-    pub(crate) fn next_news(&mut self) -> Option<PeerEvent> {
+    pub(crate) fn next_peer_event(&mut self) -> Option<PeerEvent> {
         let went_down = &self.went_down;
         let events = self.events.pop_front_if(
             |events| !matches!(events, PeerEvent::Up { peer, .. } if went_down.contains(peer)),

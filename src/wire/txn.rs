@@ -242,7 +242,7 @@ impl Change<'_> {
 }
 
 /// The path in the record that starts format 5's counts. No client can send it, because it is not a
-/// valid path. The record is a `CreateSkipped` because [`Op`] is released and cannot grow.
+/// valid path. The record is a `CreateSkipped` because stored logs hold it in that form.
 const START_COUNTING: &str = "count sets in cversion";
 
 impl Op<'_> {

@@ -253,7 +253,7 @@ impl TreeWrite {
     }
 
     /// Describes the change for the server log.
-    pub fn told(&self) -> String {
+    pub fn description(&self) -> String {
         let path = &self.path;
         match &self.what {
             TreeWriteKind::Create { .. } => format!("creates {path}"),

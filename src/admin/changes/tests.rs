@@ -4,7 +4,7 @@ use super::*;
 
 fn describe(method: &str, page: &str, query: &str, body: &str) -> String {
     match TreeWrite::of(method, page, query, body.as_bytes(), &AuthConfig::default()) {
-        Some(Ok(change)) => format!("{} {:?}", change.write().opcode(), change.told()),
+        Some(Ok(change)) => format!("{} {:?}", change.write().opcode(), change.description()),
         Some(Err(why)) => why,
         None => "nothing".into(),
     }

@@ -813,25 +813,25 @@ impl<'a> MirrorTask<'a> {
 
     /// Retries until both sides respond.
     fn reconnect(&mut self) -> Result<(), CliError> {
-        let mut told = String::new();
+        let mut awaited = String::new();
         loop {
             let found = [&mut self.source, &mut self.target]
                 .into_iter()
                 .find_map(|side| Some((side.name.clone(), side.reconnect().err()?)));
             match found {
-                None if told.is_empty() => return Ok(()),
+                None if awaited.is_empty() => return Ok(()),
                 None => {
                     return self
                         .report
                         .print(MirrorState::Copying, "reconnected to source and target");
                 }
                 Some((name, error)) if is_interruption(&error) => {
-                    if told != name {
+                    if awaited != name {
                         self.report.print(
                             MirrorState::Waiting,
                             &format!("waiting for {name}: {error}"),
                         )?;
-                        told = name;
+                        awaited = name;
                     }
                 }
                 Some((_, error)) => return Err(error),

@@ -47,7 +47,7 @@ impl PeerEvent {
 /// The pipeline's inputs for a loop iteration.
 pub trait PipelineInputs {
     /// Returns the next peer event. The events of each link are in order.
-    fn next_news(&mut self) -> Option<PeerEvent>;
+    fn next_peer_event(&mut self) -> Option<PeerEvent>;
     /// Returns a peer from which part of a message has arrived since it was last returned.
     fn next_receiving(&mut self) -> Option<u16> {
         None

@@ -50,7 +50,7 @@ impl SoloSubmitQueue {
 
 /// Inputs of a standalone server, which has no peers.
 impl PipelineInputs for &mut [SoloSubmitQueue] {
-    fn next_news(&mut self) -> Option<PeerEvent> {
+    fn next_peer_event(&mut self) -> Option<PeerEvent> {
         None
     }
 

@@ -171,8 +171,8 @@ struct SimPipelineInputs<'a> {
 }
 
 impl PipelineInputs for SimPipelineInputs<'_> {
-    fn next_news(&mut self) -> Option<PeerEvent> {
-        self.links.next_news()
+    fn next_peer_event(&mut self) -> Option<PeerEvent> {
+        self.links.next_peer_event()
     }
 
     fn next_receiving(&mut self) -> Option<u16> {

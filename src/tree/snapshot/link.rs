@@ -92,7 +92,7 @@ impl UnlinkedNodes {
         }
     }
 
-    /// Links and indexes all nodes. `run_all`: see [`super::SnapshotLoader::finish_with`].
+    /// Links and indexes all nodes. `run_all`: see [`super::SnapshotLoader::finish_on`].
     pub(super) fn link(
         self,
         state: &mut TreeState,

@@ -387,7 +387,7 @@ impl Pipeline {
 
     fn take_peer_events(&mut self, inputs: &mut impl PipelineInputs, now: ClockReading) {
         let mut prefetched = 0;
-        while let Some(event) = inputs.next_news() {
+        while let Some(event) = inputs.next_peer_event() {
             prefetched = if prefetched > 1 {
                 prefetched - 1
             } else {

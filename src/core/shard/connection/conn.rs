@@ -166,7 +166,7 @@ pub struct ClientConn {
     pub ids: Rc<Identities>,
     pub(crate) login: Option<Box<SaslState>>,
     /// The leader generation in which `ids` were last sent. They are sent once per generation.
-    pub(crate) ids_told: Option<u32>,
+    pub(crate) ids_generation: Option<u32>,
     pub pending: VecDeque<QueuedRequest>,
     pub(crate) next_sequence: u32,
     pub output: ConnOutput,
@@ -209,7 +209,7 @@ impl ClientConn {
             established_ms: now_ms,
             ids: Rc::new(Identities::new(ids)),
             login: None,
-            ids_told: None,
+            ids_generation: None,
             pending: VecDeque::new(),
             next_sequence: 0,
             output: ConnOutput::default(),

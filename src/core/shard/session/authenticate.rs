@@ -230,7 +230,7 @@ impl ShardContext {
             return Err(bytes);
         }
         conn.set_identities(ids);
-        conn.ids_told = None;
+        conn.ids_generation = None;
         self.sessions.count_identities(conn);
         Ok(())
     }

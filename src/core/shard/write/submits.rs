@@ -167,7 +167,7 @@ impl SubmitQueue {
     ) -> usize {
         let route = self.leader_generation;
         let sends_ids =
-            conn.phase == ConnPhase::Open && conn.ids_told.replace(route) != Some(route);
+            conn.phase == ConnPhase::Open && conn.ids_generation.replace(route) != Some(route);
         let ids = sends_ids.then(|| conn.ids.encoded());
         let request = SubmitRequest {
             conn: conn.id,

@@ -32,7 +32,7 @@ pub(super) async fn write(call: Call) -> Outcome {
     tracing::info!(
         user = %call.user(),
         address = %call.peer.ip(),
-        change = %change.told(),
+        change = %change.description(),
         "change requested over HTTP"
     );
     with_write_timeout(async {

@@ -28,7 +28,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 const CREDIT_BYTES: u32 = 256 << 10;
-/// Release 0.2.0 ignores filters and further paths, and does not send this header.
+/// Tells a consumer that the server applies filters and accepts several paths.
 const VERSION_HEADER: (&str, &str) = ("falconer-feed-version", "2");
 const SESSION_MS: u32 = 30_000;
 /// Longest time that a consumer's thread blocks. It then sends pings, and checks whether the caller

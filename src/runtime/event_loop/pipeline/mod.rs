@@ -113,8 +113,8 @@ struct PendingInputs<'a> {
 }
 
 impl PipelineInputs for PendingInputs<'_> {
-    fn next_news(&mut self) -> Option<PeerEvent> {
-        self.peers.as_mut()?.next_news()
+    fn next_peer_event(&mut self) -> Option<PeerEvent> {
+        self.peers.as_mut()?.next_peer_event()
     }
 
     fn next_receiving(&mut self) -> Option<u16> {

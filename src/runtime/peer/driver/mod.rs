@@ -362,7 +362,7 @@ impl PeerLinkDriver {
 
     /// Returns the next event. An `Up` that follows a `Down` of the same peer is held until the
     /// next iteration.
-    pub(crate) fn next_news(&mut self) -> Option<PeerEvent> {
+    pub(crate) fn next_peer_event(&mut self) -> Option<PeerEvent> {
         let went_down = &mut self.down_this_iteration;
         let event = self.events.pop_front_if(
             |event| !matches!(event, PeerEvent::Up { peer, .. } if went_down.contains(peer)),

@@ -37,7 +37,7 @@ on_each_host! {
     time_in_which_we_slept_ourselves_is_not_held_against_peers
     a_new_link_takes_the_place_of_the_old_one
     a_disconnected_peer_says_nothing_more
-    nothing_more_is_received_until_the_news_is_taken
+    nothing_more_is_received_until_the_events_are_taken
     a_peer_that_takes_nothing_loses_its_link
     a_ring_that_goes_while_a_link_is_busy_gives_its_memory_back
 }
@@ -111,7 +111,7 @@ impl PeerTestCore {
             self.peers.on_thread_sent(&mut self.ring, result);
         }
         self.incoming
-            .extend(std::iter::from_fn(|| self.peers.next_news()));
+            .extend(std::iter::from_fn(|| self.peers.next_peer_event()));
         self.peers.tick(&mut self.ring, self.now_ms);
     }
 
@@ -580,27 +580,27 @@ fn a_disconnected_peer_says_nothing_more(host: IoBackend) {
         .unwrap();
     core.handle_some();
     assert!(matches!(
-        core.peers.next_news(),
+        core.peers.next_peer_event(),
         Some(PeerEvent::Message { peer: 1, .. })
     ));
     core.peers.disconnect(1, "malformed message");
     core.peers.send(1, small(3));
     assert!(matches!(
-        core.peers.next_news(),
+        core.peers.next_peer_event(),
         Some(PeerEvent::Down { peer: 1, .. })
     ));
-    assert!(core.peers.next_news().is_none());
+    assert!(core.peers.next_peer_event().is_none());
     core.until(|core| core.peers.conns.is_empty());
 }
 
-fn nothing_more_is_received_until_the_news_is_taken(host: IoBackend) {
+fn nothing_more_is_received_until_the_events_are_taken(host: IoBackend) {
     let (mut core, mut far, mut keys) = lone(host);
     far.write_all(&sealed(&mut keys, &small(1))).unwrap();
     core.handle_some();
     core.peers.tick(&mut core.ring, 0);
     let receives = |core: &PeerTestCore| core.peers.conns.iter().any(|(_, conn)| conn.receiving);
     assert!(!receives(&core));
-    assert!(core.peers.next_news().is_some());
+    assert!(core.peers.next_peer_event().is_some());
     core.peers.tick(&mut core.ring, 0);
     assert!(receives(&core));
 }
