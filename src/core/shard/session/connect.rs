@@ -7,6 +7,7 @@
 //! reconnect with their original session.
 
 use super::handshakes::Handshakes;
+use super::lease::LeaseVerdict;
 use crate::cost;
 use crate::handoff::message::{SessionParams, op};
 use crate::shard::Shard;
@@ -278,13 +279,16 @@ impl Shard {
         }
     }
 
-    /// Closes the connections whose handshake waits in the pipeline for a quorum that is lost.
+    /// Closes the connections whose handshake waits in the pipeline for a quorum or a lease that is
+    /// lost.
     pub(crate) fn close_overdue_handshakes(&mut self) {
-        if !self.cx.quorum_lost {
-            return;
-        }
         for id in self.handshakes.overdue(self.cx.now_ms) {
-            self.with_conn(id, |shard, conn| shard.cx.close(conn));
+            self.with_conn(id, |shard, conn| {
+                // An unknown session may be a global one, which another server can serve.
+                if shard.cx.quorum_lost || conn.lease == LeaseVerdict::Withhold {
+                    shard.cx.close(conn);
+                }
+            });
         }
     }
 

@@ -245,6 +245,21 @@ fn a_local_session_is_resumed_without_a_lease() {
     assert_eq!(test.outcome(), (21_000, None));
 }
 
+/// The server may still have links to a quorum, and the session may be a global one.
+#[test]
+fn a_handshake_is_held_only_briefly_without_a_lease() {
+    let mut test = TestShard::new(true);
+    test.run_until(5000, is_cut_off);
+    test.shard.closed(test.conn);
+    test.conn = connect(&mut test.shard, 8);
+
+    for now_ms in (5100..=9000).step_by(100) {
+        test.run_until(now_ms, is_cut_off);
+        test.shard.tick();
+    }
+    assert_eq!(test.outcome(), (5000, Some(6100)));
+}
+
 /// The leader takes a second report as proof that the client has used the connection.
 #[test]
 fn an_abandoned_handshake_is_reported_once() {
