@@ -169,6 +169,11 @@ impl LogState {
             return self.queue.pop_front();
         };
         self.ahead_bytes -= batch.frame().len();
+
+        // Its write starts only now. One hang would otherwise count as several slow writes.
+        let index = self.unsynced.len() - self.ahead.len() - 1;
+        let (_, since_ms, _) = &mut self.unsynced[index];
+        *since_ms = now_ms;
         Some(Arc::unwrap_or_clone(batch))
     }
 

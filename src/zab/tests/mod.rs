@@ -15,6 +15,7 @@ use falconer_wire::zxid::Zxid;
 use falconer_wire::{data_format, link_version};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+mod ahead;
 mod broadcast;
 mod conflicts;
 mod disks;
@@ -159,7 +160,10 @@ impl ZabTestNet {
         let server = self.servers.get_mut(&id).unwrap();
         while !stalled && let Some(batch) = server.zab.next_batch() {
             let batch = Arc::new(batch);
-            server.zab.on_appended(batch.clone());
+            // A batch that was committed ahead of the log already counts as appended.
+            if batch.position().zxid > server.zab.appended().zxid {
+                server.zab.on_appended(batch.clone());
+            }
             server.log.push(batch.clone());
             server.writing.push_back(batch);
         }
