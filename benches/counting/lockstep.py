@@ -17,7 +17,7 @@ from setups import LOGIN, Deployment, buffer
 Request = tuple[int, bytes]
 
 CREATE, DELETE, EXISTS, GET_DATA, SET_DATA, GET_CHILDREN, CHECK, MULTI = 1, 2, 3, 4, 5, 8, 13, 14
-AUTH, CLOSE_SESSION = 100, -11
+AUTH, GET_EPHEMERALS, FEED, CLOSE_SESSION = 100, 103, 2020, -11
 EPHEMERAL_SEQUENTIAL = 3
 ANY_VERSION = struct.pack(">i", -1)
 NO_WATCH = b"\0"
@@ -25,6 +25,8 @@ SMALL_BYTES, LARGE_BYTES = 100, 64 << 10
 # Enough nodes for the server to prefetch them.
 SMALL_NODES, LARGE_NODES = 2000, 20
 TIMEOUT_S = 120
+# Recursive, from now, with more credit than a row needs, and without progress messages.
+FEED_OPTIONS = struct.pack(">?b24xii", True, 0, 1 << 30, 0)
 QUOTA_LIMITS = b"count=-1,bytes=-1=;byteHardLimit=1000000000;countHardLimit=1000000"
 
 
@@ -61,6 +63,8 @@ REQUESTS: dict[str, Callable[[int], Request]] = {
     "large-set": lambda number: set_data(node("large", number % LARGE_NODES), LARGE_BYTES),
     # A set that changes the size of its node.
     "resize": lambda number: set_data(node("keys", number % SMALL_NODES), SMALL_BYTES - 1 + number // SMALL_NODES % 2),
+    # None of the nodes of `lock` has this prefix.
+    "ephemerals": lambda _: (GET_EPHEMERALS, buffer(b"/other")),
 }
 
 
@@ -72,6 +76,7 @@ class Clients(contextlib.ExitStack):
         self.server, self.deployment, self.setup = server, deployment, deployment.setup
         self.tls = deployment.client_tls()
         self.sessions = [self.enter_context(self.connect()) for _ in range(count + self.setup.idle_sessions)]
+        self.consumer: Any = None
         self.feed: http.client.HTTPResponse | None = None
 
         requests = REQUESTS | {"create": lambda number: create(node("created", number), acl=self.setup.acl)}
@@ -81,7 +86,9 @@ class Clients(contextlib.ExitStack):
             "session": self.open_and_close_session,
             "srvr": lambda: self.four_letters(b"srvr"),
             "mntr": lambda: self.four_letters(b"mntr"),
-            "metrics": self.scrape,
+            "metrics": lambda: self.fetch("/metrics"),
+            "search": lambda: self.fetch("/api/search?path=/application/ten&text=node"),
+            "size": lambda: self.fetch("/api/size?path=/application/keys"),
         }
 
     def connect(self) -> Any:
@@ -102,6 +109,10 @@ class Clients(contextlib.ExitStack):
         if self.setup.has_quota:
             for name, data in (b"", b""), (b"/zookeeper_limits", QUOTA_LIMITS), (b"/zookeeper_stats", b""):
                 self.exchange([[create(buffer(b"/zookeeper/quota/application" + name), data)]])
+        if self.setup.has_feed:
+            self.consumer = self.enter_context(self.connect())
+            if self.consumer.call(FEED, buffer(b"/application") + FEED_OPTIONS) != 0:
+                raise RuntimeError("the feed has not started")
         if self.setup.has_http_feed:
             self.feed = self.enter_context(self.http_get("/api/feed?path=/application"))
 
@@ -116,6 +127,10 @@ class Clients(contextlib.ExitStack):
             return
 
         self.exchange([list(itertools.islice(self.unsent[request], outstanding)) for _ in range(connections)])
+        if self.consumer:
+            changes = 0
+            while changes < connections * outstanding:
+                changes += self.consumer.reply().count(b"/application/")
         if self.feed:
             events = (line for line in self.feed if line == b"event: changes\n")
             for _ in range(connections * outstanding):
@@ -132,8 +147,8 @@ class Clients(contextlib.ExitStack):
             if b"version" not in response.read():
                 raise RuntimeError(f"{word!r} has failed")
 
-    def scrape(self) -> None:
-        with self.http_get("/metrics") as response:
+    def fetch(self, target: str) -> None:
+        with self.http_get(target) as response:
             response.read()
 
     def http_get(self, target: str) -> http.client.HTTPResponse:

@@ -30,17 +30,19 @@ class Setup(NamedTuple):
     has_quota: bool = False
     is_audited: bool = False
     has_tls: bool = False
+    has_feed: bool = False
     has_http_feed: bool = False
+    has_browser: bool = False
     idle_sessions: int = 0
 
     @property
     def has_admin_port(self) -> bool:
-        return self.has_http_feed or self.idle_sessions > 0
+        return self.has_http_feed or self.has_browser or self.idle_sessions > 0
 
     @property
     def counts_all_threads(self) -> bool:
         """Whether part of the work happens outside the event loops."""
-        return self.is_audited or self.has_admin_port
+        return self.is_audited or self.has_feed or self.has_admin_port
 
 
 PLAIN = Setup()
@@ -51,7 +53,9 @@ IP_ACL = Setup("20 ip entries", encode_acl("ip", [*(f"10.{number}.0.0/16" for nu
 OTHER_DIGESTS = [f"app{number}:{'x' * 27}=" for number in range(4)]
 DIGEST_ACL = Setup("5 digest entries", encode_acl("digest", [*OTHER_DIGESTS, LOGIN_DIGEST]), has_login=True)
 SECURED = Setup("all security", encode_acl("x509", ["CN=app"]), has_quota=True, is_audited=True, has_tls=True)
+FEED = Setup("a feed", has_feed=True)
 HTTP_FEED = Setup("an HTTP feed", has_http_feed=True)
+BROWSER = Setup("the admin port", has_browser=True)
 CROWD = Setup("2000 sessions", idle_sessions=2000)
 
 
