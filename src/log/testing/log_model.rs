@@ -3,14 +3,16 @@
 //! durable.
 
 use super::power;
+use crate::config::LogConfig;
 use crate::disk::{Disk, Errno};
+use crate::job::LogJob;
+use crate::journal::{DiskFailure, Journal, JournalEffect, LogWriteBuffer};
 use crate::missing::MissingFiles;
 use crate::newest;
 use crate::recovery::{FormatOptions, RecoveredLog, RecoveryError};
 use crate::segment;
 use crate::segment::file_name;
 use crate::snapshot::SnapshotFile;
-use crate::{DiskFailure, Journal, JournalEffect, LogConfig, LogJob, LogWriteBuffer};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, BatchBuilder, LogPosition};
 use falconer_wire::limits::BLOCK_BYTES;
