@@ -4,11 +4,18 @@
 //! times as long, mostly to escape the field names and the base64.
 
 use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use falconer_host::escape::Escaped;
 use falconer_wire::feed::{FeedChange, FeedChangeKind, FeedGroup, FeedPosition};
 use falconer_wire::record::Stat;
 use serde_json::json;
+
+/// Uses vector instructions if the processor has them.
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+static BASE64: std::sync::LazyLock<base64::engine::Simd> = std::sync::LazyLock::new(|| {
+    base64::engine::Simd::standard(base64::engine::general_purpose::PAD)
+});
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+use base64::prelude::BASE64_STANDARD as BASE64;
 
 /// A buffer of UTF-8 text.
 #[derive(Default)]
@@ -103,7 +110,7 @@ impl FeedText {
         self.push("\"");
         let start = self.0.len();
         self.0.resize(start + data.len().div_ceil(3) * 4, 0);
-        BASE64_STANDARD
+        BASE64
             .encode_slice(data, &mut self.0[start..])
             .expect("the room is sufficient");
         self.push("\"");
@@ -153,7 +160,10 @@ impl FeedText {
 
     /// Adds the number without leading zeros.
     fn push_hex(&mut self, number: u64) {
-        let zeros = (number | 1).leading_zeros() as usize / 4;
+        if number == 0 {
+            return self.push("0");
+        }
+        let zeros = number.leading_zeros() as usize / 4;
         self.0.extend_from_slice(&hex_digits(number)[zeros..]);
     }
 }
@@ -167,6 +177,17 @@ fn hex_digits(number: u64) -> [u8; 16] {
 mod tests {
     use super::*;
     use falconer_wire::zxid::Zxid;
+
+    #[test]
+    fn data_of_every_length_is_standard_base64() {
+        let bytes: Vec<u8> = (0..=255).rev().collect();
+        for len in 0..=bytes.len() {
+            let mut text = FeedText::default();
+            text.push_data(Some(&bytes[..len]));
+            let expected = json!(base64::prelude::BASE64_STANDARD.encode(&bytes[..len]));
+            assert_eq!(text.take(), expected.to_string().into_bytes());
+        }
+    }
 
     #[test]
     fn numbers_are_written_as_they_are_displayed() {
