@@ -202,12 +202,16 @@ def a_rebuild_fences_the_server_until_it_quarantines_its_files():
 # ---- crowds
 
 
-def serve(crowd, memory_mib, tree_mb=0):
+def start_within(memory_mib, tree_mb):
     reset(FOR_CROWDS)
     shell(f"systemctl set-property --runtime falconer MemoryMax={memory_mib}M; systemctl start falconer")
     with connected() as client:
         for number in range(tree_mb * 2):
             client.create(f"/{number}", bytes(500_000))
+
+
+def serve(crowd, memory_mib, tree_mb=0):
+    start_within(memory_mib, tree_mb)
 
     async def drive():
         server, peak_bytes = SimpleNamespace(port=2181), 0
@@ -226,8 +230,14 @@ def pipelining_writers_fit_in_the_memory_limit():
     serve(crowds.Crowd(100, value_bytes=100_000, writes=30), 256, tree_mb=100)
 
 
+def a_burst_of_writers_is_survived():
+    start_within(256, tree_mb=100)
+    assert asyncio.run(crowds.burst(2181, 2000, 300_000)) >= 100
+    assert unit_property("NRestarts") == "0"
+
+
 def slow_writers_take_turns():
-    serve(crowds.Crowd(90, value_bytes=900_000, writes=2, link_bytes_per_s=400_000, session_ms=15_000), 128)
+    serve(crowds.Crowd(130, value_bytes=900_000, writes=2, link_bytes_per_s=400_000, session_ms=15_000), 128)
 
 
 def slow_readers_take_turns():
@@ -261,6 +271,7 @@ CASES = [
     a_wiped_member_does_not_found_a_second_ensemble,
     a_rebuild_fences_the_server_until_it_quarantines_its_files,
     pipelining_writers_fit_in_the_memory_limit,
+    a_burst_of_writers_is_survived,
     slow_writers_take_turns,
     slow_readers_take_turns,
     watchers_fit_in_the_memory_limit,

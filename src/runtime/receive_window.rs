@@ -8,14 +8,15 @@
 //! * A window follows the input per round trip, as with autotuning, so a long link stays full.
 //! * One socket takes at most half of what the others leave, so a later one can grow too.
 //! * While the budget is tight, a socket that no longer needs its window returns to the initial one.
+//! * Once many sockets have the kernel's initial buffer, further ones start with a small one.
 
 use crate::os::{memory, sys};
 use crate::resources::ResourcePlan;
 use socket2::SockRef;
-use std::os::fd::OwnedFd;
-use std::sync::Arc;
+use std::os::fd::{OwnedFd, RawFd};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// The window in multiples of the input per round trip. A sender in slow start doubles its rate
@@ -29,10 +30,21 @@ const CHECK_BYTES_MIN: u64 = 16 << 10;
 const ROUND_TRIP_MIN: Duration = Duration::from_millis(2);
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
-/// What the receive buffers of all shards may take beyond their initial size.
+/// The initial buffer of a socket in a crowd. Its window is about what TCP sends in its first round
+/// trip.
+const SMALL_BUFFER_BYTES: u64 = 16 << 10;
+/// The kernel's initial buffers may take this fraction of the memory.
+const INITIAL_DIVISOR: u64 = 32;
+
+/// What the receive buffers of all shards may take.
 pub(crate) struct ReceiveBudget {
     memory_bytes: u64,
+    /// What buffers have grown by.
     granted_bytes: AtomicU64,
+    /// The initial buffers that are not small.
+    initial_bytes: AtomicU64,
+    /// The kernel's initial buffer, or `None` if the kernel is older than Linux 5.15.
+    default_buffer_bytes: OnceLock<Option<u64>>,
 }
 
 impl ReceiveBudget {
@@ -44,8 +56,31 @@ impl ReceiveBudget {
             Arc::new(ReceiveBudget {
                 memory_bytes: plan.memory_bytes,
                 granted_bytes: AtomicU64::new(0),
+                initial_bytes: AtomicU64::new(0),
+                default_buffer_bytes: OnceLock::new(),
             })
         })
+    }
+
+    /// Chooses the initial buffer of the listener's next connections. An accepted socket has already
+    /// advertised its window.
+    pub(crate) fn size_listener(&self, listener: RawFd) {
+        let initial_buffer_bytes = || sys::initial_receive_buffer(listener).ok();
+        let Some(default_bytes) = *self.default_buffer_bytes.get_or_init(initial_buffer_bytes)
+        else {
+            return;
+        };
+
+        let is_crowded = self.initial_bytes.load(Relaxed) >= self.memory_bytes / INITIAL_DIVISOR;
+        let wanted_bytes = if is_crowded {
+            default_bytes.min(SMALL_BUFFER_BYTES)
+        } else {
+            default_bytes
+        };
+        if initial_buffer_bytes() != Some(wanted_bytes) {
+            // After a failure, the next connection tries again.
+            let _ = sys::set_initial_receive_buffer(listener, wanted_bytes);
+        }
     }
 
     /// Returns a third of the memory that is free before the pool runs short. The rest is for the
@@ -80,6 +115,9 @@ impl ReceiveWindow {
     pub(crate) fn new(socket: &OwnedFd, budget: &Arc<ReceiveBudget>) -> Option<ReceiveWindow> {
         let initial_buffer_bytes = SockRef::from(socket).recv_buffer_size().ok()? as u64;
         sys::stop_receive_autotuning(socket).ok()?;
+        budget
+            .initial_bytes
+            .fetch_add(counted_bytes(initial_buffer_bytes), Relaxed);
         Some(ReceiveWindow {
             budget: budget.clone(),
             initial_buffer_bytes,
@@ -159,6 +197,17 @@ impl ReceiveWindow {
 impl Drop for ReceiveWindow {
     fn drop(&mut self) {
         self.set_granted(0);
+        let counted_bytes = counted_bytes(self.initial_buffer_bytes);
+        self.budget.initial_bytes.fetch_sub(counted_bytes, Relaxed);
+    }
+}
+
+/// Returns what an initial buffer counts towards a crowd.
+fn counted_bytes(buffer_bytes: u64) -> u64 {
+    if buffer_bytes > SMALL_BUFFER_BYTES {
+        buffer_bytes
+    } else {
+        0
     }
 }
 

@@ -5,6 +5,7 @@ use super::connection::conn::{ClientConn, ConnPhase, InputFrame, SPARE_BYTES_MAX
 use super::context::ShardContext;
 use super::keeper::detect_framing;
 use super::limits::client_limit::{ClientLimit, other_protocol};
+use super::limits::large_requests::needs_admission;
 use super::limits::scheduler::WaitReason;
 use super::write::writes::WriteOutcome;
 use super::{Shard, ShardAction};
@@ -49,7 +50,9 @@ impl Shard {
                 }
             }
             shard.run(conn);
-            if !conn.paused {
+            if conn.paused {
+                shard.cx.close_if_overcommitted(conn);
+            } else {
                 shard.enforce_unparsed_limit(conn);
             }
         });
@@ -91,7 +94,7 @@ impl Shard {
             }
             return;
         }
-        if conn.paused || conn.unparsed() >= INPUT_SLACK_BYTES {
+        if conn.paused || conn.has_input_for(INPUT_SLACK_BYTES) {
             self.pause_or_resume(conn);
         }
     }
@@ -175,7 +178,7 @@ impl Shard {
                             .reserve(like_requests, conn.output.frames.len() - output_bytes);
                     }
                 }
-                InputFrame::Partial if bytes.len() - used > INPUT_SLACK_BYTES => {
+                InputFrame::Partial if needs_admission(&bytes[used..]) => {
                     self.cx.pace_frame(conn, &bytes[used..]);
                     break;
                 }
@@ -340,7 +343,7 @@ impl ShardContext {
         const LONG_REQUEST_BYTES: i32 = 4 << 10;
         let bounds = &self.config.bounds;
         let unparsed_bytes = self.conns.usage().unparsed_bytes + conn.unparsed() as u64;
-        if conn.unparsed() < INPUT_SLACK_BYTES / 2
+        if !conn.has_input_for(INPUT_SLACK_BYTES / 2)
             || conn.output.unsent() < self.output_bytes_max(conn)
             || conn.unparsed() / RECEIVE_AHEAD_FACTOR
                 >= bounds.output_bytes_max.max(OUTPUT_BYTES_MAX)

@@ -213,6 +213,9 @@ impl ShardDriver {
                 acceptor.accepting = more;
                 let port = acceptor.port;
                 self.assign_connection(ring, socket, port);
+                if let Some(budget) = &self.channels.server.receive_budget {
+                    budget.size_listener(listener);
+                }
             }
             IoEvent::AcceptEnded { listener, errno } => self.on_accept_ended(listener, errno),
             IoEvent::Bell | IoEvent::LinkReceived { .. } | IoEvent::LinkSent { .. } => {

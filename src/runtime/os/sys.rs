@@ -110,7 +110,36 @@ pub(crate) fn grow_receive_window(socket: &OwnedFd, bytes: u64) -> io::Result<u6
     Ok(socket2::SockRef::from(socket).recv_buffer_size()? as u64)
 }
 
-fn set_socket_option(socket: &OwnedFd, name: libc::c_int, value: libc::c_int) -> io::Result<()> {
+/// Returns the receive buffer that a listener's connections start with. Fails before Linux 5.15,
+/// where [`set_initial_receive_buffer`] would limit their windows for good.
+pub(crate) fn initial_receive_buffer(listener: RawFd) -> io::Result<u64> {
+    socket_option(listener, libc::SO_BUF_LOCK)?;
+    Ok(socket_option(listener, libc::SO_RCVBUF)? as u64)
+}
+
+pub(crate) fn set_initial_receive_buffer(listener: RawFd, bytes: u64) -> io::Result<()> {
+    // The kernel doubles the size for its overhead.
+    set_socket_option(&listener, libc::SO_RCVBUF, (bytes / 2) as libc::c_int)?;
+    // With a locked size, connections would agree on a window scale that allows no growth.
+    set_socket_option(&listener, libc::SO_BUF_LOCK, 0)
+}
+
+fn socket_option(socket: RawFd, name: libc::c_int) -> io::Result<libc::c_int> {
+    let mut value: libc::c_int = 0;
+    let mut size = size_of_val(&value) as libc::socklen_t;
+    let place = (&raw mut value).cast();
+    // SAFETY: the kernel writes at most `size` bytes to the integer, which outlives the call.
+    match unsafe { libc::getsockopt(socket, libc::SOL_SOCKET, name, place, &mut size) } {
+        0 => Ok(value),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+fn set_socket_option(
+    socket: &impl AsRawFd,
+    name: libc::c_int,
+    value: libc::c_int,
+) -> io::Result<()> {
     let size = size_of_val(&value) as libc::socklen_t;
     let value = (&raw const value).cast();
     // SAFETY: the kernel reads one integer, which outlives the call.

@@ -108,7 +108,7 @@ def test_slow_readers_take_turns_when_their_responses_exceed_the_memory(memory_l
 @pytest.mark.parametrize("session_ms, bytes_per_s", [(15_000, 400_000), (60_000, 100_000)])
 def test_slow_writers_take_turns_when_their_requests_exceed_the_memory(memory_limit, session_ms, bytes_per_s):
     memory_limit(128)
-    crowd = Crowd(90, value_bytes=900_000, writes=2, link_bytes_per_s=bytes_per_s, session_ms=session_ms)
+    crowd = Crowd(130, value_bytes=900_000, writes=2, link_bytes_per_s=bytes_per_s, session_ms=session_ms)
     assert failure_of(crowd, 128, apache=False) is None
 
 

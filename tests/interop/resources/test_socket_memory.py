@@ -1,5 +1,6 @@
 """The kernel's receive buffers stay within the server's memory limit, and still fill a long link."""
 
+import asyncio
 import collections
 import contextlib
 import fcntl
@@ -14,7 +15,7 @@ import time
 import cgroups
 import pytest
 import wire
-from crowds import SETTINGS
+from crowds import SETTINGS, burst
 from kazoo.client import KazooClient
 from namespaces import isolated
 from sessions import end
@@ -69,6 +70,32 @@ def test_pipelining_writers_do_not_fill_the_memory_from_their_sockets(memory_lim
     assert 0 < max(peaks.values()) < 64 * MIB, peaks
 
 
+@RESOURCES
+@pytest.mark.parametrize("settings", [SETTINGS, LIMITED], ids=["default", "limited"])
+def test_a_burst_from_thousands_of_writers_does_not_kill_the_server(memory_limit, make_server, settings):
+    server = make_server(settings, prefix=memory_limit(256)).start()
+    with kazoo_clients(server.hosts, 1) as [client]:
+        for number in range(200):
+            client.create(f"/{number}", bytes(500_000))
+
+        served = asyncio.run(burst(server.port, 2000, 300_000))
+        assert 100 <= served <= client.exists("/").version
+
+
+def test_sockets_start_small_only_in_a_crowd(memory_limit, make_server):
+    server = make_server(LIMITED, prefix=memory_limit(256)).start()
+    with contextlib.ExitStack() as stack:
+        for _ in range(200):
+            stack.callback(wire.open_session(server.port).close)
+        sizes = [size for _, size in socket_memory(server)]
+        assert sum(sizes) < 12 * MIB
+
+    wire.eventually(lambda: not socket_memory(server))
+    # The first connection after the crowd restores the size for the next.
+    with kazoo_clients(server.hosts, 2):
+        assert max(size for _, size in socket_memory(server)) == max(sizes) > min(sizes)
+
+
 class LongLink:
     """A TUN device that reflects packets after a delay. A connection to `FAR` reaches this host, and comes from `FAR`."""
 
@@ -110,9 +137,9 @@ def pipeline(clients, count):
 def test_a_long_link_gets_its_window_after_a_crowd_has_gone_idle(memory_limit, make_server):
     link = LongLink()
     server = make_server(LIMITED, prefix=memory_limit(256)).start()
-    with kazoo_clients(server.hosts, 50) as crowd, kazoo_clients(f"{link.FAR}:{server.port}", 1) as far:
+    with kazoo_clients(server.hosts, 70) as crowd, kazoo_clients(f"{link.FAR}:{server.port}", 1) as far:
         pipeline(crowd, 20)
         wire.eventually(lambda: sum(size for _, size in socket_memory(server)) < 40 * MIB)
         pipeline(far, 200)
-    # The initial window is 64 KiB.
+    # In such a crowd, the initial buffer is 16 KiB.
     assert link.peak_bytes > MIB

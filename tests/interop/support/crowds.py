@@ -11,6 +11,7 @@ import itertools
 import logging
 import random
 import re
+import resource
 import socket
 from collections.abc import AsyncIterator, Iterable, Iterator
 from typing import Any
@@ -242,6 +243,26 @@ async def drive(crowd: Crowd, staying: servers.Server, failing: servers.Server) 
         watches = crowd.clients * (crowd.shared_watches + crowd.private_watches)
         if f"zk_watch_count\t{watches}\n" not in servers.four_letters(staying.port, b"mntr", SILENCE_S):
             raise NotServed("watches are missing")
+
+
+async def burst(port: int, count: int, value_bytes: int) -> int:
+    """Sends one write from each of `count` clients at the same time. Returns how many were served; the others lost their connection."""
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    write = wire.buffer(wire.i32(1) + wire.i32(wire.SET_DATA) + wire.set_data_record("/", bytes(value_bytes)))
+
+    async def is_served(client: Client) -> bool:
+        client.writer.write(write)
+        try:
+            return (await client.receive())[12:16] == wire.i32(wire.OK)
+        except (ConnectionError, EOFError):
+            return False
+
+    with contextlib.ExitStack() as cleanup:
+        clients = [Client(Crowd(), number) for number in range(count)]
+        for some in batches(clients, AT_ONCE):
+            await asyncio.gather(*(client.connect(port, cleanup) for client in some))
+        return sum(await asyncio.gather(*map(is_served, clients)))
 
 
 def is_heap_exhausted(server: servers.Server) -> bool:

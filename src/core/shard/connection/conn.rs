@@ -367,6 +367,13 @@ impl ClientConn {
                 .map_or(0, |stream| stream.undecoded.len())
     }
 
+    /// Returns whether its input fills `slack_bytes`. A long frame that waits for memory does so
+    /// however little of it has arrived.
+    #[inline]
+    pub(crate) fn has_input_for(&self, slack_bytes: usize) -> bool {
+        self.unparsed() >= slack_bytes || self.memory_wait.is_frame_waiting()
+    }
+
     /// Returns the bytes of output, withheld responses and held requests.
     pub fn queued(&self) -> usize {
         self.output.unsent() + self.output.withheld_bytes() + self.held()
@@ -478,9 +485,9 @@ impl ClientConn {
     /// most a partial frame, whose remainder must be received.
     pub(crate) fn pause_change(&mut self, may_execute: bool) -> Option<bool> {
         let change = if self.paused {
-            (may_execute || self.unparsed() < INPUT_SLACK_BYTES / 2).then_some(false)
+            (may_execute || !self.has_input_for(INPUT_SLACK_BYTES / 2)).then_some(false)
         } else {
-            (!may_execute && self.unparsed() >= INPUT_SLACK_BYTES).then_some(true)
+            (!may_execute && self.has_input_for(INPUT_SLACK_BYTES)).then_some(true)
         };
         self.paused = change.unwrap_or(self.paused);
         change

@@ -187,6 +187,12 @@ impl MemoryLevels {
         self.free_below(self.level(61), self.usage.used_bytes)
     }
 
+    /// The same for input that arrives before a pause takes effect. It must leave the memory that
+    /// admitted requests were promised.
+    pub(super) fn last_uncommitted_bytes(&self) -> u64 {
+        self.free_below(self.level(61), self.usage.committed_bytes())
+    }
+
     pub(super) fn may_receive_ahead(&self) -> bool {
         self.free_below(self.level(48), self.usage.committed_bytes()) > 0
     }

@@ -3,9 +3,9 @@
 //!
 //! ```text
 //! memory in use   0 ────────── 13/16 ────────── 7/8 ────────── 61/64 ── all
-//!                  no limit      │ long requests  │ the largest   │ output that cannot
-//!                                │ and responses  │ connections   │ wait closes its
-//!                                │ wait           │ are closed    │ connection
+//!                  no limit      │ long requests  │ the largest   │ input and output that
+//!                                │ and responses  │ connections   │ cannot wait close
+//!                                │ wait           │ are closed    │ their connection
 //! ```
 //!
 //! The host measures the memory in use. The shards' own counts only tell when to measure again and
@@ -81,6 +81,8 @@ pub(crate) struct Grant {
     pub frame_cutoff_ms: u64,
     /// The size of its buffers from which output that cannot wait closes its connection.
     pub exhausted_at_bytes: u64,
+    /// The same for input on a paused connection.
+    pub overcommitted_at_bytes: u64,
     /// Set while memory is short: what sockets or sessions may take nevertheless.
     pub reserve_bytes: Option<u64>,
     pub is_exhausted: bool,
@@ -100,6 +102,7 @@ impl Grant {
         overdue_pause_at_bytes: u64::MAX,
         frame_cutoff_ms: u64::MAX,
         exhausted_at_bytes: u64::MAX,
+        overcommitted_at_bytes: u64::MAX,
         reserve_bytes: None,
         is_exhausted: false,
         may_receive_ahead: true,
@@ -289,6 +292,8 @@ impl MemoryPool {
             overdue_pause_at_bytes: pause_at(self.least(MemoryLevels::overdue_free_bytes)),
             frame_cutoff_ms: self.frame_cutoff_ms(now_ms),
             exhausted_at_bytes: own.buffer_bytes + self.least(MemoryLevels::last_free_bytes),
+            overcommitted_at_bytes: own.buffer_bytes
+                + self.least(MemoryLevels::last_uncommitted_bytes),
             reserve_bytes: short.map(|levels| levels.socket_reserve).min(),
             is_exhausted: self.levels().any(|levels| levels.is_exhausted()),
             may_receive_ahead: self.levels().all(|levels| levels.may_receive_ahead()),

@@ -271,6 +271,19 @@ impl ShardContext {
         }
     }
 
+    /// Closes a paused connection whose input still grows if no memory is left. A pause stops only
+    /// the next receive, and a burst on thousands of connections outruns the eviction.
+    #[cold]
+    pub(crate) fn close_if_overcommitted(&mut self, conn: &mut ClientConn) {
+        if self.buffer_bytes_with(conn) > self.budgets.grant().overcommitted_at_bytes
+            && conn.memory_wait.admitted_bytes() == 0
+            && conn.phase == ConnPhase::Open
+        {
+            falconer_wire::mark!("connection closed for lack of memory");
+            self.close_for_memory(conn, 0);
+        }
+    }
+
     /// Every client library reports a disconnect and sets its watches again, whereas many ignore
     /// an error in a response. The session stays, so that the client can move to another server.
     #[cold]
