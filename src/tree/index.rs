@@ -29,6 +29,12 @@ fn spread(hash: u32) -> u64 {
     u64::from(hash).wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
 
+impl Default for SlotIndex {
+    fn default() -> SlotIndex {
+        SlotIndex::new()
+    }
+}
+
 impl SlotIndex {
     pub fn new() -> SlotIndex {
         SlotIndex {

@@ -92,6 +92,12 @@ pub struct Slab<T> {
     spare: Option<usize>,
 }
 
+impl<T: Default> Default for Slab<T> {
+    fn default() -> Slab<T> {
+        Slab::new()
+    }
+}
+
 impl<T: Default> Slab<T> {
     pub fn new() -> Slab<T> {
         Slab {
