@@ -192,7 +192,7 @@ pub(crate) fn held_reply_bytes(
     }
 }
 
-/// Like [`nodes_of_steps`], for a request of this session.
+/// Like `nodes_of_steps`, for a request of this session.
 pub fn nodes_asked(state: &TreeView, session: i64, request: &Request<'_>) -> u64 {
     match request {
         Request::CloseSession => weight_owned(state, session),

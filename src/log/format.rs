@@ -19,7 +19,7 @@ pub struct FormatOptions {
     pub cluster: u128,
     pub server: u64,
     pub disk_id: u128,
-    /// Segment size: a multiple of the block size and at least [`SEGMENT_BYTES_MIN`]. A server
+    /// Segment size: a multiple of the block size and at least `SEGMENT_BYTES_MIN`. A server
     /// needs at least `segment::SEGMENT_BYTES_SERVING_MIN`, so that the largest transaction fits.
     pub segment_bytes: u64,
     /// True if the server is a voter from the start: standalone, or part of a new ensemble. See

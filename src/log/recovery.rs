@@ -204,7 +204,7 @@ impl RecoveredLog {
         Some(file_name(segment.header.slot))
     }
 
-    /// Advances the superblock to the next run, in memory only. For `is_new`, see [`open_as`].
+    /// Advances the superblock to the next run, in memory only. For `is_new`, see `open_as`.
     pub fn next_run(mut self, is_new: bool) -> RecoveredLog {
         let mut next = Superblock {
             boot: self.superblock.boot + 1,
@@ -281,7 +281,7 @@ pub trait ConcurrentLoad {
     /// scan may still fail later.
     fn on_frame(&mut self, _frame: &[u8], _log_bytes: u64) {}
 
-    /// See [`SnapshotVerdict`].
+    /// See `SnapshotVerdict`.
     fn verdict(self) -> Option<SnapshotPointer>;
 }
 
@@ -299,7 +299,7 @@ pub fn sync_and_inspect<D: Disk>(
     sync_and_inspect_beside(disk, settled)
 }
 
-/// Like [`inspect`], but reads stable storage. For `settled`, see [`open_as`]. If it starts a load,
+/// Like [`inspect`], but reads stable storage. For `settled`, see `open_as`. If it starts a load,
 /// the log is scanned on the assumption that the snapshot is intact, and the inspection is repeated
 /// if it is not.
 pub fn sync_and_inspect_beside<D: Disk, L: ConcurrentLoad>(

@@ -28,7 +28,7 @@ pub use super::corrupt_range::{CorruptRange, MissingBatch};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
-/// Like [`super::recovery::open_as`], for a member of an ensemble. Corruption that peers can repair
+/// Like `super::recovery::open_as`, for a member of an ensemble. Corruption that peers can repair
 /// is not an error: the result then has a [`CorruptRange`] and no history.
 pub fn open<D: Disk>(
     disk: &D,

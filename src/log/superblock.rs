@@ -48,7 +48,7 @@ pub struct EpochPromise {
     /// True if this server's promises and acknowledgements count towards a quorum. False for a new
     /// disk until it is admitted.
     pub member: bool,
-    /// The protocol [`version`] used by this or an earlier epoch. A release that cannot read it
+    /// The data format used by this or an earlier epoch. A release that cannot read it
     /// rejects the directory. Never decreases.
     pub version: u16,
 }

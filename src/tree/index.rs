@@ -1,6 +1,6 @@
 //! Hash index of slot numbers, using extendible hashing.
 //!
-//! The index grows by splitting one small table (at most [`PART_ENTRIES_MAX`] entries, measured at
+//! The index grows by splitting one small table (at most `PART_ENTRIES_MAX` entries, measured at
 //! 60-80 us) and never rehashes everything. It stores neither keys nor hashes: the caller compares
 //! keys, supplies the hash of a slot on request, and must not insert duplicates.
 

@@ -63,7 +63,7 @@ impl TreeView {
     }
 
     /// Call before each operation of a multi is validated. Continues where
-    /// [`PathPrefetcher::add_write`] has stopped.
+    /// `PathPrefetcher::add_write` has stopped.
     #[inline]
     pub fn prefetch_in_request<'r>(
         &self,

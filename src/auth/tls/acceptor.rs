@@ -241,7 +241,7 @@ impl TlsAcceptor {
         &self.terms
     }
 
-    /// See [`Certificate::server_use_problem`].
+    /// See `Certificate::server_use_problem`.
     pub fn validity_problem(&self, unix_s: i64) -> Option<&'static str> {
         Certificate::read(&self.own)
             .expect("parsed in `new`")

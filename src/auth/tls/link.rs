@@ -176,7 +176,7 @@ impl PeerTlsConfig {
         &self.terms
     }
 
-    /// See [`Certificate::server_use_problem`]. Returns `None` for a generated certificate.
+    /// See `Certificate::server_use_problem`. Returns `None` for a generated certificate.
     pub fn validity_problem(&self, unix_s: i64) -> Option<&'static str> {
         self.expires_unix_s
             .and_then(|_| Certificate::read(&self.own.cert[0])?.server_use_problem(unix_s))

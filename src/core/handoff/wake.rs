@@ -20,7 +20,7 @@ const PINNED_BYTES_MAX: usize = 1 << 20;
 /// Decides when to wake the shards that have slept through commits.
 ///
 /// A few small writes wait for a shard's next tick or request, because waking every shard costs
-/// more than such a write. Other batches are applied within [`CATCH_UP_MS`].
+/// more than such a write. Other batches are applied within `CATCH_UP_MS`.
 #[derive(Default)]
 pub struct CatchUpTimer {
     published: u64,

@@ -43,7 +43,7 @@ pub struct PrepareConfig {
     pub enforce_quota: bool,
     /// Whether `/zookeeper/config` holds the ensemble's membership, which only reconfig may change.
     pub lists_members: bool,
-    /// See [`Overlay::new`].
+    /// See `Overlay::new`.
     pub hash_key: u64,
     pub rules: WriteRules,
 }

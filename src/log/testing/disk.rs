@@ -26,7 +26,7 @@ pub enum DiskFault {
     /// discards the file's unsynced writes, and later fsyncs report no error.
     Error(Errno),
     /// The operation and all later ones that allocate space fail with ENOSPC, until
-    /// [`SimDisk::free_space`].
+    /// `SimDisk::free_space`.
     Full,
 }
 

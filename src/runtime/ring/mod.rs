@@ -246,7 +246,7 @@ impl IoRing {
         }
     }
 
-    /// Sends all pieces, in order; one [`IoEvent::LinkSent`] follows. At most [`PIECES_MAX`], and
+    /// Sends all pieces, in order; one [`IoEvent::LinkSent`] follows. At most `PIECES_MAX`, and
     /// one send in flight per socket.
     pub fn link_send(&mut self, socket: RawFd, token: SocketToken, pieces: Vec<SendBuffer>) {
         assert!(pieces.len() <= PIECES_MAX, "too many buffers for one send");
@@ -333,7 +333,7 @@ impl IoRing {
         }
     }
 
-    /// Collects up to [`EVENTS_MAX`] completions.
+    /// Collects up to `EVENTS_MAX` completions.
     pub fn reap(&mut self, events: &mut Vec<IoEvent>) -> io::Result<()> {
         on!(self, host => host.reap(events))
     }

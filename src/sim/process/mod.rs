@@ -1,5 +1,5 @@
 //! A running server in the simulator: the production pipeline and shards, with queues in place of
-//! rings, mailboxes and background threads. External effects are emitted as [`ProcessEffect`]. It
+//! rings, mailboxes and background threads. External effects are emitted as `ProcessEffect`. It
 //! accesses the disk only to start and to load snapshots.
 
 mod memory;

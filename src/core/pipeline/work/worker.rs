@@ -40,7 +40,7 @@ impl<D: Disk + Clone> LaneWorker<D> {
     }
 
     /// Lets this worker load a peer's snapshot while it arrives, and finish it with `run_jobs`. See
-    /// [`crate::pipeline::Pipeline::set_load_permit`].
+    /// `PipelineParts::load_permit`.
     pub fn enable_fast_loads(&mut self, permit: LoadPermit, run_jobs: JobRunner) {
         self.receiver.permit = permit;
         self.receiver.run_jobs = run_jobs;

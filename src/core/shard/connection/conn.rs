@@ -231,7 +231,7 @@ impl ClientConn {
         }
     }
 
-    /// Parses the frame at the start of `bytes`. `word_argument`: see [`FourLetterArgLen`].
+    /// Parses the frame at the start of `bytes`. `word_argument`: see `FourLetterArgLen`.
     pub fn frame<'a>(
         &self,
         bytes: &'a [u8],

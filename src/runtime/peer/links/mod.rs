@@ -2,7 +2,7 @@
 //! with the higher id makes the connection. The other one dials too and is refused, which prompts
 //! an immediate dial in return, so a server that starts is linked without delay. If that dial
 //! fails, for example because the server has moved, its next connection is accepted. An
-//! authenticated [`PeerLink`] is handed to the pipeline's core, which does all further I/O. Host
+//! authenticated `PeerLink` is handed to the pipeline's core, which does all further I/O. Host
 //! names are resolved on every attempt.
 //!
 //! ```text
