@@ -4,7 +4,7 @@ use falconer_core::timing::{LatencyHistogram, Log};
 use falconer_wire::operation::Operation;
 use serde::{Deserialize, Serialize};
 
-/// Interval at which the caller should call `StatsHistory::tick`.
+/// Interval at which the caller should call `StatsHistory::record`.
 pub const TICK_MS: u64 = 2000;
 pub(crate) const MINUTE_MS: u64 = 60_000;
 
