@@ -2,7 +2,7 @@
 //! verified without storing what was sent.
 
 use serde::Deserialize;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 /// Size of the header before the filler: a tag, the key and the version.
@@ -141,6 +141,13 @@ impl Content {
     pub fn version_in(data: &[u8]) -> Option<i32> {
         data.get(8..HEAD_BYTES)
             .map(|bytes| i32::from_be_bytes(bytes.try_into().expect("four bytes")))
+    }
+
+    /// Returns the version in the data's header. For data that is too short to have one, returns
+    /// the newest of `possible` that has this data.
+    pub fn version_of(&self, key: u32, data: &[u8], possible: RangeInclusive<i32>) -> Option<i32> {
+        let has_data = |version: &i32| self.matches(key, *version, data);
+        Content::version_in(data).or_else(|| possible.rev().find(has_data))
     }
 
     /// Replaces `out` with the data of a key at a version.

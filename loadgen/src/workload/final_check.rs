@@ -176,7 +176,10 @@ impl FinalCheck {
         let written = if version_min == version_max {
             label
         } else {
-            Content::version_in(data).unwrap_or(label)
+            let possible = stat.version..=label;
+            self.content
+                .version_of(key, data, possible)
+                .unwrap_or(label)
         };
         if self.content.matches(key, written, data) {
             Ok(())
@@ -264,5 +267,35 @@ impl Workload for FinalCheck {
 
     fn ledger(self) -> Ledger {
         Ledger::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::content::Directories;
+
+    #[test]
+    fn a_short_value_may_remain_after_a_write_that_was_lost_with_its_connection() {
+        let paths = NodePaths {
+            root: "/r".into(),
+            directories: Directories::Even(10),
+            names: SizeDistribution::Fixed(0),
+        };
+        let sizes = SizeDistribution::Between([0, 162]);
+        let check = FinalCheck::new(paths, sizes, Ledger::default());
+        let entry = KeyEntry {
+            key: 507,
+            version_min: 0,
+            version_max: 1,
+            label: 1,
+        };
+        let mut data = Vec::new();
+        check.content.write(entry.key, 0, &mut data);
+        assert_eq!(Content::version_in(&data), None);
+
+        assert!(check.check_key(entry, &data, &Stat::default()).is_ok());
+        data.push(0);
+        assert!(check.check_key(entry, &data, &Stat::default()).is_err());
     }
 }

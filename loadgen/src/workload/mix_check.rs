@@ -3,7 +3,6 @@
 use super::ConnectionHandle;
 use super::mix::{CreatedNode, Mix, MixSent};
 use super::watch_tracker::{MixWatchKind, WatchRequest};
-use crate::content::Content;
 use crate::operation::Reply;
 use crate::spec::KeyDistribution;
 use crate::stats::{Violation, ViolationKind};
@@ -239,7 +238,10 @@ impl Mix {
         let lost = known.skew + known.uncertain;
         let label = match data {
             // After a lost set, the label in the data is ahead of the version.
-            Some(data) if lost > 0 => Content::version_in(data).unwrap_or(got),
+            Some(data) if lost > 0 => self
+                .content
+                .version_of(key, data, got..=got + lost)
+                .unwrap_or(got),
             _ => got,
         };
         let right = match data {
