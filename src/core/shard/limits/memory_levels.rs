@@ -182,15 +182,9 @@ impl MemoryLevels {
             .max(reserve.saturating_sub(self.usage.buffer_bytes))
     }
 
-    /// The same for output that cannot wait.
+    /// The same for input and output that cannot wait.
     pub(super) fn last_free_bytes(&self) -> u64 {
         self.free_below(self.level(61), self.usage.used_bytes)
-    }
-
-    /// The same for input that arrives before a pause takes effect. It must leave the memory that
-    /// admitted requests were promised.
-    pub(super) fn last_uncommitted_bytes(&self) -> u64 {
-        self.free_below(self.level(61), self.usage.committed_bytes())
     }
 
     pub(super) fn may_receive_ahead(&self) -> bool {

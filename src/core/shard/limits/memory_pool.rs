@@ -79,10 +79,8 @@ pub(crate) struct Grant {
     /// A long frame that began to wait after this time yields to older ones. Otherwise an idle
     /// shard would take all freed memory before a busy one.
     pub frame_cutoff_ms: u64,
-    /// The size of its buffers from which output that cannot wait closes its connection.
+    /// The size of its buffers from which input or output that cannot wait closes its connection.
     pub exhausted_at_bytes: u64,
-    /// The same for input on a paused connection.
-    pub overcommitted_at_bytes: u64,
     /// Set while memory is short: what sockets or sessions may take nevertheless.
     pub reserve_bytes: Option<u64>,
     pub is_exhausted: bool,
@@ -102,7 +100,6 @@ impl Grant {
         overdue_pause_at_bytes: u64::MAX,
         frame_cutoff_ms: u64::MAX,
         exhausted_at_bytes: u64::MAX,
-        overcommitted_at_bytes: u64::MAX,
         reserve_bytes: None,
         is_exhausted: false,
         may_receive_ahead: true,
@@ -292,8 +289,6 @@ impl MemoryPool {
             overdue_pause_at_bytes: pause_at(self.least(MemoryLevels::overdue_free_bytes)),
             frame_cutoff_ms: self.frame_cutoff_ms(now_ms),
             exhausted_at_bytes: own.buffer_bytes + self.least(MemoryLevels::last_free_bytes),
-            overcommitted_at_bytes: own.buffer_bytes
-                + self.least(MemoryLevels::last_uncommitted_bytes),
             reserve_bytes: short.map(|levels| levels.socket_reserve).min(),
             is_exhausted: self.levels().any(|levels| levels.is_exhausted()),
             may_receive_ahead: self.levels().all(|levels| levels.may_receive_ahead()),

@@ -271,12 +271,11 @@ impl ShardContext {
         }
     }
 
-    /// Closes a paused connection whose input still grows if no memory is left. A pause stops only
-    /// the next receive, and a burst on thousands of connections outruns the eviction.
-    #[cold]
-    pub(crate) fn close_if_overcommitted(&mut self, conn: &mut ClientConn) {
-        if self.buffer_bytes_with(conn) > self.budgets.grant().overcommitted_at_bytes
-            && conn.memory_wait.admitted_bytes() == 0
+    /// Closes a connection whose long input grows if no memory is left. A pause stops only the next
+    /// receive, and a burst on thousands of connections outruns the eviction.
+    #[inline(never)]
+    pub(crate) fn close_sender_if_exhausted(&mut self, conn: &mut ClientConn) {
+        if self.buffer_bytes_with(conn) > self.budgets.grant().exhausted_at_bytes
             && conn.phase == ConnPhase::Open
         {
             falconer_wire::mark!("connection closed for lack of memory");
