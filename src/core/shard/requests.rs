@@ -50,9 +50,7 @@ impl Shard {
                 }
             }
             shard.run(conn);
-            if conn.paused || conn.memory_wait.admitted_bytes() > 0 {
-                shard.cx.close_sender_if_exhausted(conn);
-            }
+            shard.cx.close_sender_if_exhausted(conn);
             if !conn.paused {
                 shard.enforce_unparsed_limit(conn);
             }

@@ -72,13 +72,14 @@ def test_pipelining_writers_do_not_fill_the_memory_from_their_sockets(memory_lim
 
 @RESOURCES
 @pytest.mark.parametrize("settings", [SETTINGS, LIMITED], ids=["default", "limited"])
-def test_a_burst_from_thousands_of_writers_does_not_kill_the_server(memory_limit, make_server, settings):
+@pytest.mark.parametrize("writers, value_bytes", [(2000, 300_000), (6000, 60_000)])
+def test_a_burst_from_thousands_of_writers_does_not_kill_the_server(memory_limit, make_server, settings, writers, value_bytes):
     server = make_server(settings, prefix=memory_limit(256)).start()
     with kazoo_clients(server.hosts, 1) as [client]:
         for number in range(200):
             client.create(f"/{number}", bytes(500_000))
 
-        served = asyncio.run(burst(server.port, 2000, 300_000))
+        served = asyncio.run(burst(server.port, writers, value_bytes))
         assert 100 <= served <= client.exists("/").version
 
 

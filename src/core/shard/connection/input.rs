@@ -38,13 +38,7 @@ impl InputBuffer {
     /// Returns whether further bytes belong in an [`InputOverflow`]: the buffer is long, and its
     /// first frame is complete.
     pub(crate) fn is_full(&self) -> bool {
-        self.len() > LONG_BYTES / 2 && self.len() >= 4 + self.first_frame_bytes()
-    }
-
-    fn first_frame_bytes(&self) -> usize {
-        self.waiting()
-            .first_chunk()
-            .map_or(0, |len| u32::from_be_bytes(*len) as usize)
+        self.len() > LONG_BYTES / 2 && self.len() >= first_frame_bytes(self.waiting())
     }
 
     pub(crate) fn add(&mut self, bytes: &[u8]) {
@@ -61,7 +55,7 @@ impl InputBuffer {
         if more <= self.bytes.spare_capacity_mut().len() {
             return;
         }
-        let frame_bytes = self.first_frame_bytes().min(FRAME_BYTES_CEILING);
+        let frame_bytes = first_frame_bytes(self.waiting()).min(FRAME_BYTES_CEILING);
         if self.bytes.len() > LONG_BYTES {
             return self.bytes.reserve(frame_bytes.max(8 * LONG_BYTES));
         }
@@ -84,6 +78,15 @@ impl InputBuffer {
             self.consumed = 0;
         }
     }
+}
+
+/// Returns the size of the frame that starts `input`, including its length, or 0 if that is not yet
+/// known.
+#[inline]
+pub(crate) fn first_frame_bytes(input: &[u8]) -> usize {
+    input.first_chunk().map_or(0, |length| {
+        length.len() + u32::from_be_bytes(*length) as usize
+    })
 }
 
 /// Input that follows an [`InputBuffer`] whose requests cannot be executed yet. It is kept in

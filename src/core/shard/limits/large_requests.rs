@@ -8,8 +8,8 @@ use super::memory_gate::Admission;
 use super::scheduler::WaitReason;
 use crate::conn_id::ConnId;
 use crate::shard::Shard;
-use crate::shard::connection::conn::SPARE_BYTES_MAX;
-use crate::shard::connection::conn::{ClientConn, QueuedRequest};
+use crate::shard::connection::conn::{ClientConn, QueuedRequest, SPARE_BYTES_MAX};
+use crate::shard::connection::input::first_frame_bytes;
 use crate::shard::context::ShardContext;
 use falconer_wire::code::Code;
 use falconer_wire::limits::INPUT_SLACK_BYTES;
@@ -78,13 +78,7 @@ impl Shard {
 /// The frame asks early, because what thousands of waiting connections have received adds up.
 #[inline]
 pub(crate) fn needs_admission(received: &[u8]) -> bool {
-    received.len() > SPARE_BYTES_MAX && frame_bytes(received) > INPUT_SLACK_BYTES
-}
-
-/// Returns the size of the frame that starts `received`, including its length.
-fn frame_bytes(received: &[u8]) -> usize {
-    let length = received.first_chunk().expect("a long frame has its length");
-    length.len() + u32::from_be_bytes(*length) as usize
+    received.len() > SPARE_BYTES_MAX && first_frame_bytes(received) > INPUT_SLACK_BYTES
 }
 
 impl ShardContext {
@@ -165,7 +159,7 @@ impl ShardContext {
             return;
         }
 
-        let frame_bytes = frame_bytes(received);
+        let frame_bytes = first_frame_bytes(received);
         if received_bytes < LARGE_BYTES {
             // A frame is admitted whole, and one at a time always is. Otherwise partial frames
             // could fill the memory and wait for each other.

@@ -182,9 +182,17 @@ impl MemoryLevels {
             .max(reserve.saturating_sub(self.usage.buffer_bytes))
     }
 
-    /// The same for input and output that cannot wait.
+    /// The same for output that cannot wait.
     pub(super) fn last_free_bytes(&self) -> u64 {
         self.free_below(self.level(61), self.usage.used_bytes)
+    }
+
+    /// The same for input that has already arrived. Its reserve exceeds that of overdue requests,
+    /// or one could be closed as soon as it is admitted.
+    pub(super) fn last_input_bytes(&self) -> u64 {
+        let reserve = self.buffer_reserve + 2 * self.margin_bytes();
+        let unused_reserve = reserve.saturating_sub(self.usage.buffer_bytes);
+        self.last_free_bytes().max(unused_reserve)
     }
 
     pub(super) fn may_receive_ahead(&self) -> bool {

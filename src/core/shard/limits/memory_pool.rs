@@ -79,8 +79,10 @@ pub(crate) struct Grant {
     /// A long frame that began to wait after this time yields to older ones. Otherwise an idle
     /// shard would take all freed memory before a busy one.
     pub frame_cutoff_ms: u64,
-    /// The size of its buffers from which input or output that cannot wait closes its connection.
+    /// The size of its buffers from which output that cannot wait closes its connection.
     pub exhausted_at_bytes: u64,
+    /// The same for input that has arrived and cannot be executed.
+    pub input_exhausted_at_bytes: u64,
     /// Set while memory is short: what sockets or sessions may take nevertheless.
     pub reserve_bytes: Option<u64>,
     pub is_exhausted: bool,
@@ -100,6 +102,7 @@ impl Grant {
         overdue_pause_at_bytes: u64::MAX,
         frame_cutoff_ms: u64::MAX,
         exhausted_at_bytes: u64::MAX,
+        input_exhausted_at_bytes: u64::MAX,
         reserve_bytes: None,
         is_exhausted: false,
         may_receive_ahead: true,
@@ -283,12 +286,19 @@ impl MemoryPool {
             0 => 0,
             _ => own.buffer_bytes + free.div_ceil(GRANT_DIVISOR),
         };
+        // Once nothing is left, closed connections make no room for others. Their memory can stay
+        // resident, in pages that buffers of another size cannot use.
+        let input_exhausted_at_bytes = match self.least(MemoryLevels::last_input_bytes) {
+            0 => 0,
+            left_bytes => own.buffer_bytes + left_bytes,
+        };
         let short = self.levels().filter(MemoryLevels::is_short);
         Grant {
             pause_at_bytes: pause_at(free),
             overdue_pause_at_bytes: pause_at(self.least(MemoryLevels::overdue_free_bytes)),
             frame_cutoff_ms: self.frame_cutoff_ms(now_ms),
             exhausted_at_bytes: own.buffer_bytes + self.least(MemoryLevels::last_free_bytes),
+            input_exhausted_at_bytes,
             reserve_bytes: short.map(|levels| levels.socket_reserve).min(),
             is_exhausted: self.levels().any(|levels| levels.is_exhausted()),
             may_receive_ahead: self.levels().all(|levels| levels.may_receive_ahead()),
@@ -445,6 +455,30 @@ mod tests {
             assert!(grant.pause_at_bytes > own.buffer_bytes);
             assert_eq!((grant.eviction, grant.reserve_bytes), (None, None));
         }
+    }
+
+    #[test]
+    fn closed_connections_make_no_room_for_input_until_their_memory_is_returned() {
+        let mut pool = pool();
+        let mut input_bytes_max = |buffer_mib, resident_mib| {
+            let grant = pool.report(0, holding(buffer_mib, 0), resident(resident_mib, 0));
+            grant.input_exhausted_at_bytes
+        };
+        assert_eq!(input_bytes_max(200, 490), 0);
+        assert_eq!(input_bytes_max(120, 490), 0);
+        assert!(input_bytes_max(120, 480) > 120 * MIB);
+    }
+
+    #[test]
+    fn an_overdue_request_can_arrive_although_the_host_has_no_memory() {
+        let own = holding(36, 0);
+        let reading = MemoryReading {
+            ceiling_bytes: 100 * MIB,
+            ..resident(100, 0)
+        };
+        let grant = pool().report(0, own, reading);
+        assert!(grant.overdue_pause_at_bytes > own.buffer_bytes);
+        assert!(grant.input_exhausted_at_bytes > grant.overdue_pause_at_bytes + MIB);
     }
 
     #[test]

@@ -271,11 +271,12 @@ impl ShardContext {
         }
     }
 
-    /// Closes a connection whose long input grows if no memory is left. A pause stops only the next
+    /// Closes a connection with much waiting input if no memory is left. A pause stops only the next
     /// receive, and a burst on thousands of connections outruns the eviction.
-    #[inline(never)]
+    #[inline]
     pub(crate) fn close_sender_if_exhausted(&mut self, conn: &mut ClientConn) {
-        if self.buffer_bytes_with(conn) > self.budgets.grant().exhausted_at_bytes
+        if conn.unparsed() > SPARE_BYTES_MAX
+            && self.buffer_bytes_with(conn) > self.budgets.grant().input_exhausted_at_bytes
             && conn.phase == ConnPhase::Open
         {
             falconer_wire::mark!("connection closed for lack of memory");
