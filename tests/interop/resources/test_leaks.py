@@ -74,7 +74,8 @@ def test_closing_a_leaker_closes_no_bystander(memory_limit, make_server):
         watchers = [clients.enter_context(kazoo(server)) for _ in range(20)]
         leaker, writer = connect(server.port), connect(server.port)
         names = itertools.count()
-        while anonymous_mib(server) < 162:
+        # The leak must stay below the level at which the server closes it. Under cgroup v2, that is just under 162 MiB.
+        while anonymous_mib(server) < 160:
             name = next(names)
             watch_many(leaker, name, count=200)
             # One of two watchers that connected in a row is on the leaker's shard.
