@@ -207,9 +207,9 @@ def test_a_signal_in_the_middle_is_a_failure(server, base, kazoo, command, stop)
 
     unsent = [stop]
     with LockstepProxy(server.port, interrupt) as proxy:
-        child = subprocess.Popen(
-            [servers.BINARY, *words, "--server", proxy.hosts], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE
-        )
+        # A shell starts a background job with SIGINT ignored, and the command would inherit that from pytest.
+        line = ["env", "--default-signal", servers.BINARY, *words, "--server", proxy.hosts]
+        child = subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         output, errors = child.communicate(stdin, timeout=60)
     assert child.returncode != 0 and b"end_mark" not in output and not kazoo.exists(f"{base}/next")
     assert command in ("dump", "mirror") or b"nodes were written" in errors

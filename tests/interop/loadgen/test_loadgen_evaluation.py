@@ -174,9 +174,9 @@ def test_scale_and_tune_restart_an_ensemble_and_leave_it_with_the_defaults(ensem
 
 
 def test_the_commands_of_the_guide_run(make_server, ensemble, tmp_path):
-    """Stand-ins replace ssh and clickhouse-client, and the searches get less time."""
+    """Stand-ins replace ssh and clickhouse-client, the searches skip the warm-up, and `tune` has one candidate."""
     page = (servers.ROOT / "docs/getting-started/evaluate.md").read_text()
-    page = page.replace("--find-max", "-w 0 --find-max").replace("--budget 30m", "--budget 1s -w 0")
+    page = page.replace("--find-max", "-w 0 --find-max").replace("--budget", "--try tuning.poll_us=50 --rounds 2 -w 0 --budget")
     record, *commands = (line.strip() for line in page.splitlines() if line.startswith("    "))
     zookeeper = make_server({"4lw.commands.whitelist": "*", "maxClientCnxns": 0}, apache=True).start()
     (tmp_path / "version-2").symlink_to(zookeeper.data_dir / "version-2")

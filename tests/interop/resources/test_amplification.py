@@ -73,7 +73,7 @@ def test_no_route_or_command_is_amplified(make_server, tmp_path, large):
     client.auth("digest", b"u" * size["identity"] + b":x")
     for name in ["n"] * (size["depth"] - 1) + ["n" * size["name"]]:
         parent = client.create(f"{parent}/{name}")
-    acl = [(31, "digest", f"{number}:x") for number in range(1, size["acl"])] + wire.OPEN
+    acl = [(31, "digest", f"{number}:h") for number in range(1, size["acl"])] + wire.OPEN
     home = "/zookeeper/quota"
     for name in parent.split("/")[1:]:
         home = client.create(f"{home}/{name}")
