@@ -20,7 +20,7 @@ jobs:
     timeout-minutes: ${{ inputs.minutes }}
     container:
       # The toolchain of benches/instructions.json.
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The tests use io_uring, network namespaces and loop devices.
       options: --privileged --init --volume /dev:/dev
     env:

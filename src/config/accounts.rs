@@ -166,8 +166,8 @@ impl ZooAuthKeys {
         match key {
             "enforce.auth.enabled" => self.enforce = Some((place.clone(), is_true)),
             "enforce.auth.schemes" => {
-                self.schemes =
-                    Some((place.clone(), value.into())).filter(|_| !parse_list(value).is_empty())
+                let has_schemes = !parse_list(value).is_empty();
+                self.schemes = has_schemes.then(|| (place.clone(), value.into()));
             }
             "sessionRequireClientSASLAuth" => self.require_sasl = is_true.then(|| place.clone()),
             _ if key == "superUser" || key.starts_with("superUser.") => {

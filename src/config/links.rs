@@ -48,7 +48,7 @@ impl Settings {
             PeerTlsConfig::new(&own, trusted, self.links.check_names)
                 .map_err(|error| refuse(&tls.attribute_error(error)))
         };
-        let made = make(Some(&trusted).filter(|_| !self.links.accept_uncertified))?;
+        let made = make((!self.links.accept_uncertified).then_some(&trusted))?;
         let now = SystemTime::now()
             .duration_since(SystemTime::UNIX_EPOCH)
             .map_or(0, |since| since.as_secs());

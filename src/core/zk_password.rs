@@ -8,9 +8,9 @@ pub fn password(id: i64) -> [u8; 16] {
     const MASK: u64 = (1 << 48) - 1;
     let mut seed = (id as u64 ^ SECRET ^ MULTIPLIER) & MASK;
     let mut password = [0; 16];
-    for word in password.chunks_exact_mut(4) {
+    for word in password.as_chunks_mut().0 {
         seed = (seed.wrapping_mul(MULTIPLIER) + 0xb) & MASK;
-        word.copy_from_slice(&((seed >> 16) as u32).to_le_bytes());
+        *word = ((seed >> 16) as u32).to_le_bytes();
     }
     password
 }

@@ -167,7 +167,7 @@ impl Superblock {
         for (seen, out) in self
             .seen
             .iter()
-            .zip(out[SEEN_AT..].chunks_exact_mut(SEEN_BYTES))
+            .zip(out[SEEN_AT..].as_chunks_mut::<SEEN_BYTES>().0)
         {
             out[0..2].copy_from_slice(&seen.server.to_le_bytes());
             out[2..18].copy_from_slice(&seen.disk_id.to_le_bytes());
@@ -325,7 +325,7 @@ impl Superblock {
                 continue;
             }
             disk.read_at(&file, 0, &mut all)?;
-            for block in all.chunks_exact(BLOCK_BYTES) {
+            for block in all.as_chunks::<BLOCK_BYTES>().0 {
                 copies.extend(Superblock::decode(block)?.map(|found| (found, index)));
             }
         }
@@ -356,7 +356,7 @@ impl Superblock {
     /// durable.
     pub fn write<D: Disk>(&self, disk: &D, spare: usize) -> Result<(), Errno> {
         let mut all = AlignedBuf::with_capacity(COPIES * BLOCK_BYTES);
-        for block in all.chunks_exact_mut(BLOCK_BYTES) {
+        for block in all.as_chunks_mut::<BLOCK_BYTES>().0 {
             self.encode(block);
         }
         for name in [FILES[1 - spare], FILES[spare]] {

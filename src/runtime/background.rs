@@ -7,7 +7,7 @@ use crate::control::{CoreMessage, PipelineMessage, ServerShared};
 use crate::lifecycle::{die, give_up, restart};
 use crate::os::abort::AbortOnPanic;
 use crate::os::files::FileDisk;
-use crate::os::{memory, sys};
+use crate::os::{allocator, memory, sys};
 use crate::preload::{HUGE_PAGES_FROM_BYTES, run_on_all_cpus};
 use falconer_config::thread_names::APPLY_THREAD;
 use falconer_core::pipeline::work::{
@@ -148,7 +148,7 @@ fn spawn(
                     .checked_duration_since(Instant::now())
                     .and_then(|left| tasks.recv_timeout(left).ok());
             }
-            sys::release_own_pages();
+            allocator::release_own_pages();
         }
     })?;
     Ok(sender)

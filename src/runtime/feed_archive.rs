@@ -4,7 +4,7 @@
 use crate::control::{CoreMessage, PipelineMessage, ServerShared};
 use crate::os::abort::AbortOnPanic;
 use crate::os::files::FileDisk;
-use crate::os::{memory, sys};
+use crate::os::{allocator, memory, sys};
 use falconer_core::feed::{
     ArchiveRead, ArchiveSource, Backfill, BackfillHost, ChangeFileLimits, FeedArchive,
 };
@@ -225,7 +225,7 @@ fn backfill(server: &ServerShared, archive: &Weak<Archive>, backfills: mpsc::Rec
                 has_memory: &|| free_bytes(server) > 0,
             },
         );
-        sys::release_own_pages();
+        allocator::release_own_pages();
     }
 }
 

@@ -98,7 +98,7 @@ impl<'t> DeletedSubtrees<'t> {
 struct MultiCheck<'s, 't> {
     state: &'s TreeState,
     /// The overlay: the nodes that earlier changes named, and their parents.
-    nodes: SmallVec<[CheckedNode<'t>; SCANNED_NODES_MAX]>,
+    nodes: SmallVec<CheckedNode<'t>, SCANNED_NODES_MAX>,
     /// The positions of the nodes beyond [`SCANNED_NODES_MAX`], by the tree's keyed hash.
     index: HashTable<(u64, usize)>,
     /// Sorting is expensive, so it starts only when a subtree is deleted.

@@ -196,14 +196,14 @@ impl NodeStore {
         if !self.has_cold_parents() {
             return;
         }
-        let mut nodes: SmallVec<[HeapHandle; TOGETHER]> = nodes
+        let mut nodes: SmallVec<HeapHandle, TOGETHER> = nodes
             .iter()
             .copied()
             .filter(|node| !node.is_none())
             .collect();
         for _ in 0..PREFETCHED_LEVELS {
             let blocks = nodes.drain(..).map(|node| NodeBlock::at(mem, node));
-            let mut parents: SmallVec<[u32; TOGETHER]> = blocks
+            let mut parents: SmallVec<u32, TOGETHER> = blocks
                 .filter(|node| !is_path(node.label()))
                 .map(NodeBlock::parent)
                 .collect();
@@ -235,7 +235,7 @@ impl NodeStore {
             mem,
             &numbers
                 .filter(|number| *number != NONE)
-                .collect::<SmallVec<[u32; TOGETHER]>>(),
+                .collect::<SmallVec<u32, TOGETHER>>(),
         );
     }
 
@@ -323,13 +323,13 @@ impl NodeStore {
                     (name, self.key(&path))
                 });
         let parts = std::iter::from_fn(move || {
-            let part: SmallVec<[(&str, u64); TOGETHER]> = names.by_ref().take(TOGETHER).collect();
+            let part: SmallVec<(&str, u64), TOGETHER> = names.by_ref().take(TOGETHER).collect();
             self.prefetch(
                 mem,
                 &part
                     .iter()
                     .map(|(_, key)| *key)
-                    .collect::<SmallVec<[u64; TOGETHER]>>(),
+                    .collect::<SmallVec<u64, TOGETHER>>(),
             );
             (!part.is_empty()).then_some(part)
         });
@@ -406,7 +406,7 @@ impl NodeStore {
         if node.number() == ROOT {
             return out.push('/');
         }
-        let mut lineage = SmallVec::<[&str; 16]>::from_slice(&[node.name()]);
+        let mut lineage = SmallVec::<&str, 16>::from([node.name()]);
         while node.parent() != ROOT {
             node = self.parent_node(mem, node);
             lineage.push(node.name());
@@ -577,10 +577,10 @@ impl NodeStore {
         heap: &mut Heap,
         at: u64,
         read_bytes: &mut usize,
-    ) -> (SmallVec<[u32; 32]>, Option<u64>) {
+    ) -> (SmallVec<u32, 32>, Option<u64>) {
         self.index.compact_part(heap, at);
         let (nodes, next) = self.index.nodes_around(heap.mem(), at);
-        let nodes: SmallVec<[HeapHandle; 32]> = nodes.collect();
+        let nodes: SmallVec<HeapHandle, 32> = nodes.collect();
         (
             nodes
                 .into_iter()
@@ -595,7 +595,7 @@ impl NodeStore {
     fn compact_node(&mut self, heap: &mut Heap, handle: HeapHandle, read_bytes: &mut usize) -> u32 {
         let node = NodeBlock::at(heap.mem(), handle);
         let fields = node.fields();
-        let name = SmallVec::<[u8; 64]>::from_slice(node.name_bytes());
+        let name = SmallVec::<u8, 64>::from(node.name_bytes());
         *read_bytes += name.len();
         if heap.is_closed(handle) {
             let mut path = String::new();

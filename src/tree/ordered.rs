@@ -334,7 +334,7 @@ struct BTreeStep {
     child: HeapHandle,
 }
 
-type BTreePath = SmallVec<[BTreeStep; 8]>;
+type BTreePath = SmallVec<BTreeStep, 8>;
 
 impl<const VALUED: bool> HeapBTree<VALUED> {
     /// Returns the leaf that covers `key`, and passes the inner blocks to `visit`. The tree must
@@ -447,7 +447,7 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
         let (left, right) = if cut == len {
             (handle, make_single(heap, level, key, value))
         } else {
-            let upper = SmallVec::<[u8; 512]>::from_slice(&block.entries[cut..]);
+            let upper = SmallVec::<u8, 512>::from(&block.entries[cut..]);
             let last = block.last - cut;
             let left = cut_out::<VALUED>(heap, handle, cut..len);
             let right = make(heap, level, &upper, last);
@@ -459,7 +459,7 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
         };
         let [before, after] =
             [left, right].map(|half| BTreeBlock::read::<VALUED>(heap.mem(), half));
-        let separator = SmallVec::<[u8; 64]>::from_slice(before.separator(&after));
+        let separator = SmallVec::<u8, 64>::from(before.separator(&after));
         let (parent, above) = match path.split_last() {
             Some((step, above)) => (
                 (
@@ -723,8 +723,8 @@ fn fill_level<'k>(
     heap: &mut Heap,
     level: u8,
     entries: impl Iterator<Item = (&'k [u8], Option<u64>)>,
-) -> SmallVec<[(&'k [u8], HeapHandle); 1]> {
-    let mut packed = SmallVec::<[u8; 256]>::new();
+) -> SmallVec<(&'k [u8], HeapHandle), 1> {
+    let mut packed = SmallVec::<u8, 256>::new();
     let mut blocks = SmallVec::new();
     let mut count = 0;
     let mut last = 0;
@@ -756,7 +756,7 @@ fn fill_level<'k>(
 pub(super) struct BTreeIter<'a, const VALUED: bool> {
     mem: HeapRef<'a>,
     /// The blocks from the root down, each with the offset of its next entry.
-    stack: SmallVec<[(BTreeBlock<'a>, usize); 4]>,
+    stack: SmallVec<(BTreeBlock<'a>, usize), 4>,
 }
 
 impl<'a, const VALUED: bool> BTreeIter<'a, VALUED> {

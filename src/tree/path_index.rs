@@ -28,7 +28,7 @@ pub const TOGETHER: usize = 16;
 /// Cache lines occupied by a node with 100 bytes of data.
 pub(super) const NODE_LINES: usize = 3;
 
-type Entries = SmallVec<[u64; 48]>;
+type Entries = SmallVec<u64, 48>;
 
 /// The root of the index. A copy taken when a version is published is a snapshot of that version.
 /// A heap has only one index.
@@ -153,8 +153,8 @@ impl PathIndex {
             let slots: [u64; SLOTS] = std::array::from_fn(|at| bucket.slot(at));
             (shape(bucket), slots)
         });
-        out.extend_from_slice(&slots[..len]);
-        out.extend_from_slice(overflow_entries(mem, overflow));
+        out.extend_from_slice_copy(&slots[..len]);
+        out.extend_from_slice_copy(overflow_entries(mem, overflow));
         overflow
     }
 
@@ -246,7 +246,7 @@ impl PathIndex {
         }
 
         let mut nodes = [HeapHandle::NONE; TOGETHER];
-        let mut overflows = SmallVec::<[(usize, HeapHandle); TOGETHER]>::new();
+        let mut overflows = SmallVec::<(usize, HeapHandle), TOGETHER>::new();
         for (at, hash) in hashes.iter().enumerate() {
             match self.probe(mem, buckets[at], *hash) {
                 Ok(node) => {
@@ -288,9 +288,9 @@ impl PathIndex {
 
     /// Returns the two to four buckets of the part that covers `hash`, and the first hash of the
     /// next part. The table never shrinks, so that hash starts a part in all later versions too.
-    fn part(&self, hash: u64) -> (SmallVec<[u32; 4]>, Option<u64>) {
+    fn part(&self, hash: u64) -> (SmallVec<u32, 4>, Option<u64>) {
         let span = u64::MAX >> (self.bits - 2);
-        let mut numbers: SmallVec<_> = (0..4)
+        let mut numbers: SmallVec<u32, 4> = (0..4)
             .map(|quarter| self.number(hash & !span | quarter << (64 - self.bits)))
             .collect();
         numbers.dedup();

@@ -43,7 +43,7 @@ pub(super) struct Removal<'a, 's, 'o, 't> {
     pending: Vec<PendingDelete>,
     uncounted: PendingQuotaUsage,
     /// Deleted ephemeral nodes that their sessions still list.
-    owned: SmallVec<[OwnedEphemeral; 1]>,
+    owned: SmallVec<OwnedEphemeral, 1>,
     ends_session: bool,
 }
 
@@ -191,7 +191,7 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     fn prefetch(&mut self) {
         let nodes = self.step.state.view.root.nodes;
         let mem = self.step.state.heap.mem();
-        let mut keys = SmallVec::<[u64; TOGETHER]>::new();
+        let mut keys = SmallVec::<u64, TOGETHER>::new();
         for target in self
             .pending
             .iter_mut()

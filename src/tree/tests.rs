@@ -98,7 +98,10 @@ fn every_view_has_exact_totals_however_late_it_is_read() {
             (true, _) => apply(&mut state, OwnedChange::Delete { path }),
         }
         if step % 3 == 0 {
-            views.extend(Some(state.publish()).filter(|_| step % 83 == 0));
+            let view = state.publish();
+            if step % 83 == 0 {
+                views.push(view);
+            }
         }
     }
     for view in views {

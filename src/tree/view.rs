@@ -179,7 +179,7 @@ impl TreeView {
         let mem = self.reader.mem();
         let prefetch = |some: &&[u32]| {
             nodes.prefetch_records(mem, some);
-            let found: SmallVec<[HeapHandle; TOGETHER]> = some
+            let found: SmallVec<HeapHandle, TOGETHER> = some
                 .iter()
                 .map(|number| nodes.numbered(mem, *number))
                 .collect();

@@ -50,8 +50,8 @@ pub(super) struct TreeWalk {
 #[derive(Default)]
 struct ListedChildren {
     paths: String,
-    children: SmallVec<[ListedChild; TOGETHER]>,
-    keys: SmallVec<[u64; TOGETHER]>,
+    children: SmallVec<ListedChild, TOGETHER>,
+    keys: SmallVec<u64, TOGETHER>,
 }
 
 struct ListedChild {
@@ -214,7 +214,7 @@ fn prefix_of_children<'o>(
     mut number: u32,
     out: &'o mut Vec<u8>,
 ) -> Option<&'o str> {
-    let mut names = SmallVec::<[&[u8]; 16]>::new();
+    let mut names = SmallVec::<&[u8], 16>::new();
     out.clear();
     while number != ROOT {
         // More ancestors than numbers means a cycle.

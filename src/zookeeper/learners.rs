@@ -526,7 +526,7 @@ impl ZkLearners {
                         opcode,
                         session,
                         None,
-                        Some(ids.encoded()).filter(|_| needs_update),
+                        needs_update.then(|| ids.encoded()),
                         record,
                     );
                 }

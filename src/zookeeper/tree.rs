@@ -77,14 +77,14 @@ impl ZkPersistedStat {
             self.ctime_ms as u64,
             self.mtime_ms as u64,
         ];
-        for (field, place) in longs.iter().zip(bytes.chunks_exact_mut(8)) {
-            place.copy_from_slice(&field.to_be_bytes());
+        for (field, place) in longs.iter().zip(bytes.as_chunks_mut().0) {
+            *place = field.to_be_bytes();
         }
         for (field, place) in [self.version, self.creates, self.aversion]
             .iter()
-            .zip(bytes[40..52].chunks_exact_mut(4))
+            .zip(bytes[40..52].as_chunks_mut().0)
         {
-            place.copy_from_slice(&field.to_be_bytes());
+            *place = field.to_be_bytes();
         }
         bytes[52..].copy_from_slice(&self.owner.to_be_bytes());
         bytes

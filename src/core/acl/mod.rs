@@ -237,7 +237,7 @@ pub(crate) fn fix_acl<'a>(
     let mut fixed: Vec<AclRef<'a>> = Vec::new();
     let mut bytes = 0;
     // Kept sorted.
-    let mut seen = SmallVec::<[AclRef<'a>; 4]>::new();
+    let mut seen = SmallVec::<AclRef<'a>, 4>::new();
     for (count, entry) in requested.enumerate() {
         if count >= config.acl_entries_max.saturating_mul(DUPLICATE_FACTOR) {
             return Err(AclError::TooLong);

@@ -75,7 +75,7 @@ fn can_wait(committed: &CommittedBatch) -> bool {
 /// a shard has watches.
 pub struct BatchProbes<'a> {
     committed: &'a CommittedBatch,
-    probes: SmallVec<[FilterProbe; 16]>,
+    probes: SmallVec<FilterProbe, 16>,
     /// The levels whose ancestors are among the probes.
     levels: u64,
 }
@@ -104,7 +104,7 @@ impl<'a> BatchProbes<'a> {
 
     fn add_nodes(&mut self) {
         for change in self.committed.changes() {
-            self.probes.extend_from_slice(
+            self.probes.extend_from_slice_copy(
                 &self.committed.probes(change)[..if mutant!(ChildWatchersSleep) { 1 } else { 2 }],
             );
         }

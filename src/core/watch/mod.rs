@@ -89,7 +89,7 @@ impl WatcherType {
 #[derive(Clone, Default)]
 pub struct WatchAudience {
     /// Watched paths, each with the modes that fire.
-    paths: SmallVec<[(u32, u8); 6]>,
+    paths: SmallVec<(u32, u8), 6>,
     /// Number of watchers of these paths in any mode, and the number of those with a persistent
     /// watch.
     pub all: usize,

@@ -12,7 +12,7 @@ use crate::control::{CoreMessage, ServerShared, Uptime};
 use crate::event_loop::pipeline::PipelineDriver;
 use crate::event_loop::shard::ShardDriver;
 use crate::event_loop::wake_window::WakeWindow;
-use crate::os::sys;
+use crate::os::allocator;
 use crate::ring::{EVENTS_MAX, IoEvent, IoRing};
 use crate::thread_load::PollTime;
 use falconer_config::TuningSection;
@@ -77,7 +77,7 @@ impl CoreLoop {
             let now = self.run_iteration();
             if now.ms >= self.next_release_ms {
                 self.next_release_ms = now.ms + RELEASE_EVERY_MS;
-                sys::release_own_pages();
+                allocator::release_own_pages();
             }
             self.sleep(now);
         }

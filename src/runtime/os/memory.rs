@@ -1,7 +1,7 @@
 //! Measures this process's memory use and limit, and returns free memory to the system. A value
 //! that the kernel does not report is 0.
 
-use super::sys;
+use super::{allocator, sys};
 use falconer_core::shard::MemoryMeter;
 use falconer_host::cgroup;
 use falconer_host::memory::AvailableMemory;
@@ -14,7 +14,7 @@ use std::sync::{LazyLock, mpsc};
 use std::time::Duration;
 use std::{io, thread};
 
-/// Shorter than the one second after which mimalloc purges on whichever thread next calls it.
+/// Shorter than the delay after which mimalloc purges on whichever thread next calls it.
 const RELEASE_EVERY: Duration = Duration::from_millis(750);
 /// The shards see their own growth at once, but that of other programs only in these measurements.
 const MEASUREMENTS_PER_RELEASE: u32 = 3;
@@ -41,8 +41,9 @@ static LAST_ANONYMOUS_BYTES: AtomicU64 = AtomicU64::new(0);
 /// Starts the thread that measures the host and returns free memory to it. Without it a core would
 /// do that work and delay its clients, and an idle server would never release memory.
 pub(crate) fn release_regularly(memory_bytes_max: u64) -> io::Result<()> {
+    allocator::configure();
     if total_bytes().min(memory_bytes_max) <= EAGER_RELEASE_BYTES_MAX {
-        sys::release_memory_eagerly();
+        allocator::release_memory_eagerly();
     }
 
     let available = AvailableMemory::find();
@@ -52,7 +53,7 @@ pub(crate) fn release_regularly(memory_bytes_max: u64) -> io::Result<()> {
                 measure_ceiling(&available);
                 thread::sleep(RELEASE_EVERY / MEASUREMENTS_PER_RELEASE);
             }
-            sys::release_free_memory();
+            allocator::release_free_memory();
         }
     };
     thread::Builder::new()

@@ -2,6 +2,7 @@
 //! notifications.
 
 pub(crate) mod abort;
+pub(crate) mod allocator;
 pub mod files;
 pub(crate) mod listener;
 pub(crate) mod memory;

@@ -302,14 +302,11 @@ pub(crate) fn survive_file_size_limit() {
 /// If address space is limited, keeps the allocators from reserving most of it: mimalloc takes 1
 /// GiB at a time, and glibc 64 MiB per thread.
 extern "C" fn economize_addresses() {
-    /// `mi_option_arena_reserve`, in KiB, for which the bindings have no name.
-    const ARENA_RESERVE: libmimalloc_sys::mi_option_t = 23;
+    const ARENA_KIB: libc::c_long = 32 << 10;
     if address_space().soft != u64::MAX || data_size().soft != u64::MAX {
-        // SAFETY: both calls only set a number, and no other thread exists yet.
-        unsafe {
-            libmimalloc_sys::mi_option_set(ARENA_RESERVE, 32 << 10);
-            libc::mallopt(libc::M_ARENA_MAX, 1);
-        }
+        mimalloc::option_set(mimalloc::sys::mi_option_arena_reserve, ARENA_KIB);
+        // SAFETY: only sets a number, and no other thread exists yet.
+        unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
     }
 }
 
@@ -406,27 +403,6 @@ fn try_lease(file: &std::fs::File) -> io::Result<()> {
     } else {
         Err(io::Error::last_os_error())
     }
-}
-
-/// Returns the memory that all threads have freed to the system.
-pub(crate) fn release_free_memory() {
-    // SAFETY: takes no pointers, and may be called by any thread at any time.
-    unsafe { libmimalloc_sys::mi_collect(true) }
-}
-
-/// Makes the allocator return free pages to the system at once. By default it keeps them for a
-/// second, to save page faults.
-pub(crate) fn release_memory_eagerly() {
-    /// `mi_option_purge_delay`, for which the bindings have no name.
-    const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
-    // SAFETY: only stores a number, which other threads may see before or after the change.
-    unsafe { libmimalloc_sys::mi_option_set(PURGE_DELAY, 0) }
-}
-
-/// Makes this thread's empty pages available to [`release_free_memory`].
-pub(crate) fn release_own_pages() {
-    // SAFETY: as above.
-    unsafe { libmimalloc_sys::mi_collect(false) }
 }
 
 /// Returns the available and total bytes of the file system that contains `directory`.

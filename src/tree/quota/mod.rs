@@ -87,7 +87,7 @@ pub(super) struct Quotas {
 }
 
 /// The quotas by the key of their root. Different roots rarely have the same key.
-type QuotaPart = BTreeMap<u64, SmallVec<[QuotaRoot; 1]>>;
+type QuotaPart = BTreeMap<u64, SmallVec<QuotaRoot, 1>>;
 
 #[derive(Clone)]
 struct QuotaIndex {
@@ -218,7 +218,7 @@ impl Quotas {
     /// Takes time in proportion to the length of `path`, however many quotas there are.
     fn search(&self, path: &str) -> Option<&QuotaRoot> {
         let (longest, _) = self.index.lengths.last_key_value()?;
-        let mut prefixes = SmallVec::<[(&str, u64); 16]>::new();
+        let mut prefixes = SmallVec::<(&str, u64), 16>::new();
         prefixes.extend(self.index.prefixes(path, *longest));
         let mut innermost_first = prefixes.iter().rev();
         innermost_first.find_map(|(top, key)| self.index.get(top, *key))

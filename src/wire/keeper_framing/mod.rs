@@ -58,13 +58,13 @@ enum ResponsePart {
 
 /// The length and xid of a frame, as far as they have arrived.
 #[derive(Default)]
-struct Header(SmallVec<[u8; 12]>);
+struct Header(SmallVec<u8, 12>);
 
 impl Header {
     /// Consumes bytes of the header, and returns its fields once it is complete.
     fn read(&mut self, input: &mut &[u8], xid_bytes: usize) -> Option<(i32, i64)> {
         let mut missing = 4 + xid_bytes - self.0.len();
-        self.0.extend_from_slice(take(input, &mut missing));
+        self.0.extend_from_slice_copy(take(input, &mut missing));
         let mut fields = JuteReader::new(&self.0);
         Some((
             fields.i32().ok()?,

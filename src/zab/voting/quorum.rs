@@ -102,7 +102,7 @@ impl Ensemble {
 
     /// Returns the highest value that a quorum has reached, or the default if there is none.
     pub(crate) fn reached<T: Ord + Copy + Default>(&self, value: impl FnMut(u16) -> T) -> T {
-        let values: SmallVec<[T; 7]> = self.voters().map(value).collect();
+        let values: SmallVec<T, 7> = self.voters().map(value).collect();
         let values = values.as_slice();
 
         let mut highest = None;

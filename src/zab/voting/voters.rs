@@ -136,13 +136,10 @@ impl VoterConfig {
 
     fn lists(&self) -> impl Iterator<Item = &Ensemble> {
         let only_new = mutant!(NewListAloneCounts) && self.proposed.is_some();
-        [
-            Some(&self.settled).filter(|_| !only_new),
-            self.proposed.as_ref(),
-        ]
-        .into_iter()
-        .flatten()
-        .map(|list| &list.ensemble)
+        [(!only_new).then_some(&self.settled), self.proposed.as_ref()]
+            .into_iter()
+            .flatten()
+            .map(|list| &list.ensemble)
     }
 
     pub(crate) fn is_voter(&self, server: u16) -> bool {

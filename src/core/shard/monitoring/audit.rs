@@ -69,7 +69,7 @@ struct AuditedChange {
     extra_fields: Cow<'static, str>,
 }
 
-type AuditedChanges = SmallVec<[AuditedChange; 1]>;
+type AuditedChanges = SmallVec<AuditedChange, 1>;
 
 struct AuditedRequest {
     at_ms: u64,

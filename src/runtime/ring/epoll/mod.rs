@@ -68,7 +68,7 @@ impl EpollSend {
                 rustix::net::send(borrow(socket), &buffer[self.sent..], flags)?
             }
             EpollSendData::Pieces(pieces) => {
-                let mut rest: SmallVec<[IoSlice<'_>; 8]> = pieces
+                let mut rest: SmallVec<IoSlice<'_>, 8> = pieces
                     .iter()
                     .map(|piece| IoSlice::new(piece.bytes()))
                     .collect();

@@ -1,0 +1,41 @@
+//! Controls when mimalloc returns free memory to the system, and on which thread.
+
+use mimalloc::sys::{
+    mi_option_arena_purge_immediate_size, mi_option_arena_purge_min_size, mi_option_purge_delay,
+    mi_option_remap_threshold,
+};
+use std::ffi::c_long;
+
+/// The unit in which mimalloc manages its arenas.
+const SLICE_KIB: c_long = 64;
+/// More than any one allocation.
+const TEBIBYTE_KIB: c_long = 1 << 30;
+
+/// Leaves all free memory to [`release_free_memory`].
+pub(crate) fn configure() {
+    // By default only whole huge pages are returned, although the server runs without them. The
+    // rest would count towards its memory limit.
+    mimalloc::option_set(mi_option_arena_purge_min_size, SLICE_KIB);
+
+    // A core that frees a large block would otherwise wait while the kernel takes its pages.
+    mimalloc::option_set(mi_option_arena_purge_immediate_size, TEBIBYTE_KIB);
+
+    // A large block that grows would get its own mapping, with the same wait when it is freed.
+    mimalloc::option_set(mi_option_remap_threshold, 0);
+}
+
+/// Returns the memory that all threads have freed to the system.
+pub(crate) fn release_free_memory() {
+    mimalloc::collect(true);
+}
+
+/// Makes the allocator return free pages to the system at once. By default it keeps them for a
+/// while, to save page faults.
+pub(crate) fn release_memory_eagerly() {
+    mimalloc::option_set(mi_option_purge_delay, 0);
+}
+
+/// Makes this thread's empty pages available to [`release_free_memory`].
+pub(crate) fn release_own_pages() {
+    mimalloc::collect(false);
+}
