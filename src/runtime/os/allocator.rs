@@ -39,3 +39,39 @@ pub(crate) fn release_memory_eagerly() {
 pub(crate) fn release_own_pages() {
     mimalloc::collect(false);
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mimalloc::MiMalloc;
+    use procfs::process::{MemoryPageFlags, PageInfo, Process};
+
+    fn is_resident(address: usize) -> bool {
+        let mut pages = Process::myself().unwrap().pagemap().unwrap();
+        let page = pages.get_info(address / procfs::page_size() as usize);
+        matches!(page.unwrap(), PageInfo::MemoryPage(flags) if flags.contains(MemoryPageFlags::PRESENT))
+    }
+
+    #[test]
+    fn free_memory_between_blocks_in_use_is_returned() {
+        const BLOCK_BYTES: usize = 1 << 20;
+        // The kernel could otherwise merge the pages again.
+        crate::use_small_pages();
+        configure();
+        let block = || {
+            let mut block = Vec::with_capacity_in(BLOCK_BYTES, MiMalloc);
+            block.resize(BLOCK_BYTES, 1u8);
+            block
+        };
+        let (_kept, freed): (Vec<_>, Vec<_>) = (0..16).map(|_| (block(), block())).unzip();
+        let middles: Vec<usize> = freed
+            .iter()
+            .map(|block| block.as_ptr().addr() + BLOCK_BYTES / 2)
+            .collect();
+        assert!(middles.iter().copied().all(is_resident));
+
+        drop(freed);
+        release_free_memory();
+        assert!(!middles.into_iter().any(is_resident));
+    }
+}
