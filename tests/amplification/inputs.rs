@@ -35,9 +35,10 @@ const KEEPER_XML: &str = "<tcp_port>1</tcp_port><server_id>1</server_id><raft_co
     <hostname>127.0.0.1</hostname><port>2</port></server></raft_configuration>";
 const KEEPER_YAML: &str = "  tcp_port: 1\n  server_id: 1\n  raft_configuration: {server: {id: 1, hostname: 127.0.0.1, port: 2}}\n";
 /// The limits at which a large file may be refused.
-const LIMITS: [&str; 4] = [
+const LIMITS: [&str; 5] = [
     "nested",
     "recursion limit",
+    "max recursion depth",
     "repeats too much",
     "a key is longer",
 ];
