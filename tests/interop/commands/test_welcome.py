@@ -40,7 +40,9 @@ def shell(directory, command):
 @pytest.mark.parametrize("command", ["--client-port 0 --admin-port 0", "ensemble --data-dir three --base-port 0"])
 def test_the_last_lines_can_be_followed(tmp_path, command):
     with on_terminal(tmp_path, *command.split()) as lines:
-        assert lines[-5].startswith("falconer: ready") and len(lines) < 20 and "Connection refused" not in "".join(lines)
+        assert lines[-5].startswith("falconer: ready") and "Connection refused" not in "".join(lines)
+        # A server on a busy disk reports its progress for as long as it takes to start.
+        assert len([line for line in lines if "loading data" not in line]) < 20
         clients, console, sign_in, to_try = (re.split(r"\s{2,}", line.strip())[1] for line in lines[-4:])
         with connected(clients) as client:
             client.create("/first")
