@@ -478,6 +478,10 @@ pub const MUTANTS: &[(&str, &str)] = &[
         "an abandoned connection attempt expires a session whose client is on another server",
     ),
     (
+        "MoveForgetsLongerTimeout",
+        "an abandoned connection attempt with a short timeout expires a connected client's session",
+    ),
+    (
         "EvictionOnlyDropsWatches",
         "a server that is short of memory drops a connection's watches and leaves it open",
     ),

@@ -32,19 +32,44 @@ struct SessionTimer {
     holder: SessionHolder,
     /// The run of the holder's server in which the session connected.
     boot: u32,
-    /// The earliest expiry of a session that has moved, or `None` if no server but the holder can
-    /// have the client.
-    ///
-    /// A move may come from an abandoned connection attempt. The client is then on a server that
-    /// has yet to learn of the move. No number of reports by the holder rules that out, because it
-    /// may report the attempt repeatedly.
-    elsewhere_until_ms: Option<u64>,
+    /// `None` if no server but the holder can have the client.
+    elsewhere: Option<ClientElsewhere>,
+}
+
+/// A connection that the client of a moved session may still have to another server.
+///
+/// A move may come from an abandoned connection attempt. The client is then on a server that has
+/// yet to learn of the move. No number of reports by the holder rules that out, because it may
+/// report the attempt repeatedly.
+#[derive(Clone, Copy)]
+struct ClientElsewhere {
+    /// The earliest expiry of the session.
+    until_ms: u64,
+    /// The timeout of that connection. The abandoned attempt may have got a shorter one.
+    timeout_ms: u64,
 }
 
 impl SessionTimer {
     /// Allows for another server that responds to the client for one more lease, unreported.
     fn allow_for_other_server(&mut self) {
-        self.elsewhere_until_ms = Some(self.deadline_ms + lease_ms(self.timeout_ms));
+        let active_ms = self.deadline_ms - self.timeout_ms;
+        self.allow_for_connection(self.longest_timeout_ms(active_ms));
+    }
+
+    /// The same, for a connection that has `timeout_ms`.
+    fn allow_for_connection(&mut self, timeout_ms: u64) {
+        let active_ms = self.deadline_ms - self.timeout_ms;
+        self.elsewhere = Some(ClientElsewhere {
+            until_ms: active_ms + lease_ms(timeout_ms) + timeout_ms,
+            timeout_ms,
+        });
+    }
+
+    /// Returns the longest timeout that the client can have at `session_ms`.
+    fn longest_timeout_ms(&self, session_ms: u64) -> u64 {
+        self.elsewhere
+            .filter(|elsewhere| session_ms < elsewhere.until_ms)
+            .map_or(self.timeout_ms, |elsewhere| elsewhere.timeout_ms)
     }
 }
 
@@ -144,21 +169,36 @@ impl SessionDeadlines {
                 queued_ms: deadline_ms,
                 holder,
                 boot: 0,
-                elsewhere_until_ms: None,
+                elsewhere: None,
             },
         );
         self.queue.insert((deadline_ms, session));
     }
 
-    /// Records the connection of a session whose timeout has just started in an ensemble.
-    pub(crate) fn set_owner(&mut self, session: i64, owner: &Origin, may_be_elsewhere: bool) {
+    /// Returns the longest timeout that a session's client can have at `session_ms`, or 0 if the
+    /// session is unknown.
+    pub(crate) fn longest_timeout_ms(&self, session: i64, session_ms: u64) -> u64 {
+        let timer = self.timers.get(&session);
+        timer.map_or(0, |timer| timer.longest_timeout_ms(session_ms))
+    }
+
+    /// Records the connection of a session whose timeout has just started in an ensemble. If the
+    /// client may have an earlier connection, `earlier_timeout_ms` is the timeout of that one.
+    pub(crate) fn set_owner(
+        &mut self,
+        session: i64,
+        owner: &Origin,
+        earlier_timeout_ms: Option<u64>,
+    ) {
         let timer = self
             .timers
             .get_mut(&session)
             .expect("the timeout has started");
         timer.boot = owner.boot;
-        if may_be_elsewhere {
-            timer.allow_for_other_server();
+        if let Some(earlier_ms) = earlier_timeout_ms {
+            let is_forgotten = mutant!(MoveForgetsLongerTimeout);
+            let earlier_ms = if is_forgotten { 0 } else { earlier_ms };
+            timer.allow_for_connection(earlier_ms.max(timer.timeout_ms));
         }
     }
 
@@ -169,7 +209,7 @@ impl SessionDeadlines {
             return;
         };
         let is_elsewhere = timer.holder != holder;
-        if is_elsewhere && timer.elsewhere_until_ms.is_none() {
+        if is_elsewhere && timer.elsewhere.is_none() {
             return;
         }
 
@@ -177,7 +217,7 @@ impl SessionDeadlines {
         if is_elsewhere {
             timer.allow_for_other_server();
         } else if mutant!(HandshakeConfirmsMove) {
-            timer.elsewhere_until_ms = None;
+            timer.elsewhere = None;
         }
     }
 
@@ -270,9 +310,10 @@ impl SessionDeadlines {
     /// Returns the time by which a timeout has passed since the last request of the session that any
     /// server can have answered.
     fn expiry_ms(&self, timer: &SessionTimer, session_ms: u64, leader: u16) -> u64 {
+        let elsewhere_until_ms = timer.elsewhere.map_or(0, |elsewhere| elsewhere.until_ms);
         let is_reported = self.drained_ms(timer.holder, session_ms, &|_| true) >= timer.deadline_ms;
         if is_reported {
-            return timer.deadline_ms.max(timer.elsewhere_until_ms.unwrap_or(0));
+            return timer.deadline_ms.max(elsewhere_until_ms);
         }
 
         let server = match timer.holder {
@@ -287,7 +328,7 @@ impl SessionDeadlines {
         if mutant!(ExpiresWithinLease) {
             return expiry_ms;
         }
-        expiry_ms + lease_ms(timer.timeout_ms)
+        elsewhere_until_ms.max(expiry_ms + lease_ms(timer.timeout_ms))
     }
 
     /// Returns a session that is past its deadline and `may_expire`. The others that are past it are
@@ -421,7 +462,7 @@ mod tests {
                 boot: 7,
                 ..Origin::default()
             },
-            has_moved,
+            has_moved.then_some(6000),
         );
         d
     }
@@ -481,5 +522,37 @@ mod tests {
             d.report(FOLLOWER, 20_000);
             assert_eq!(expires_at(d), Some(expiry_ms), "{reporters:?}");
         }
+    }
+
+    /// Moves session 1 to server 3, with a timeout of 1 s.
+    fn move_with_short_timeout(d: &mut SessionDeadlines, session_ms: u64) {
+        let earlier_timeout_ms = d.longest_timeout_ms(1, session_ms);
+        d.start(1, 1000, SessionHolder::Server(3), session_ms);
+        d.set_owner(1, &Origin::default(), Some(earlier_timeout_ms));
+    }
+
+    #[test]
+    fn a_move_allows_for_the_longer_timeout_of_the_earlier_connection() {
+        let moved = || {
+            let mut d = on_follower(false);
+            move_with_short_timeout(&mut d, 1000);
+            d
+        };
+        assert_eq!(expires_at(moved()), Some(12_000));
+
+        let mut d = moved();
+        d.report(SessionHolder::Server(3), 20_000);
+        d.touch(1, FOLLOWER, 3000);
+        assert_eq!(expires_at(d), Some(14_000));
+
+        let mut d = moved();
+        move_with_short_timeout(&mut d, 2000);
+        assert_eq!(expires_at(d), Some(13_000));
+
+        // By now the first connection has timed out.
+        let mut d = moved();
+        d.touch(1, SessionHolder::Server(3), 11_500);
+        move_with_short_timeout(&mut d, 12_000);
+        assert_eq!(expires_at(d), Some(18_000));
     }
 }

@@ -148,11 +148,14 @@ impl Leader {
             SessionHolder::Server(server)
         };
         let session_ms = self.deadlines.session_time(now.ms);
+        let longest_timeout_ms = self.deadlines.longest_timeout_ms(session, session_ms);
         self.deadlines
             .start(session, timeout_ms, holder, session_ms);
         if !cx.is_standalone() {
             let is_move = cx.owners.owner(session, now.state).is_some();
-            self.deadlines.set_owner(session, &pending.owner, is_move);
+            let earlier_timeout_ms = is_move.then_some(longest_timeout_ms);
+            self.deadlines
+                .set_owner(session, &pending.owner, earlier_timeout_ms);
         }
         cx.owners.on_moved(session, pending);
     }
@@ -252,7 +255,7 @@ impl Leader {
             deadlines.start(id, session.timeout_ms, holder, session_ms);
             if !cx.is_standalone() {
                 // Only the previous leader knew whether the session had just moved.
-                deadlines.set_owner(id, &owner, true);
+                deadlines.set_owner(id, &owner, Some(session.timeout_ms as u64));
             }
         }
         self.deadlines = deadlines;
