@@ -1,5 +1,6 @@
 """The program of `lock` and its relatives ends by the session's deadline, even if the command that holds the session is suspended."""
 
+import contextlib
 import signal
 import subprocess
 import time
@@ -58,7 +59,11 @@ def test_the_deadline_passes_while_the_machine_sleeps(cli, base):
     holder = cli.start(f"exec falconer lock {base} -- sh -c 'echo $PPID > supervisor; echo $$ > program; exec sleep 30'")
 
     def clocks(name):
-        files = [file.read_text() for file in Path(f"/proc/{pid_in(cli, name)}/fdinfo").iterdir()]
+        files = []
+        for file in Path(f"/proc/{pid_in(cli, name)}/fdinfo").iterdir():
+            # While `sleep` starts, it opens and closes its libraries.
+            with contextlib.suppress(FileNotFoundError):
+                files.append(file.read_text())
         return {int(text.split("clockid:")[1].split()[0]) for text in files if "clockid:" in text}
 
     try:
