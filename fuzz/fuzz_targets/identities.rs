@@ -103,7 +103,7 @@ fn tampered_records(changes: &[u8]) {
             .expect("the send buffer has capacity")
     }
     let mut sent = sent_by(&mut client);
-    for change in changes.chunks_exact(3) {
+    for change in changes.as_chunks::<3>().0 {
         let at = usize::from(u16::from_le_bytes([change[0], change[1]])) % sent.len();
         sent[at] ^= change[2];
     }
