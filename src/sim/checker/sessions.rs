@@ -2,6 +2,7 @@
 
 use super::sequences::Sequences;
 use super::{CheckedConnId, ClientChecker, ConnEndReason, violated};
+use falconer_core::handoff::lease::lease_ms;
 use falconer_wire::zxid::Zxid;
 
 /// The owner and activity times of an open session.
@@ -13,6 +14,21 @@ pub(super) struct CheckedSessionClock {
     /// End of the last period without requests that lasted at least the timeout.
     silent_until_ms: Option<u64>,
     timeout_ms: u64,
+    /// The last move in an ensemble.
+    last_move: Option<SessionMove>,
+}
+
+/// After a move, the leader waits for the timeout of a connection that the client may still have.
+#[derive(Clone, Copy)]
+struct SessionMove {
+    at_ms: u64,
+    earlier_timeout_ms: u64,
+}
+
+impl SessionMove {
+    fn timeout_end_ms(self) -> u64 {
+        self.at_ms + self.earlier_timeout_ms
+    }
 }
 
 impl CheckedSessionClock {
@@ -29,6 +45,19 @@ impl CheckedSessionClock {
             received_anywhere_ms: now_ms,
             silent_until_ms: None,
             timeout_ms: timeout_ms as u64,
+            last_move: None,
+        }
+    }
+
+    /// Returns the move that takes the session from this owner at `now_ms`.
+    fn move_at(&self, now_ms: u64) -> SessionMove {
+        let recent = self
+            .last_move
+            .filter(|last| now_ms < last.timeout_end_ms() + lease_ms(last.earlier_timeout_ms));
+        let recent_timeout_ms = recent.map_or(0, |last| last.earlier_timeout_ms);
+        SessionMove {
+            at_ms: now_ms,
+            earlier_timeout_ms: self.timeout_ms.max(recent_timeout_ms),
         }
     }
 
@@ -56,15 +85,15 @@ impl ClientChecker {
     ) {
         self.created.entry(session).or_insert(zxid);
         let requested_ms = self.conns[&link].hello_ms.unwrap_or(now_ms);
-        if let Some(before) = self.clocks.insert(
-            session,
-            CheckedSessionClock::new(link, timeout_ms, requested_ms, now_ms),
-        ) {
+        let mut clock = CheckedSessionClock::new(link, timeout_ms, requested_ms, now_ms);
+        if let Some(before) = self.clocks.get(&session) {
             self.judged.moved += 1;
+            clock.last_move = self.settings.in_ensemble.then(|| before.move_at(now_ms));
             if let Some(conn) = self.conns.get_mut(&before.owner) {
                 conn.end = Some((zxid, ConnEndReason::Moved));
             }
         }
+        self.clocks.insert(session, clock);
         let conn = self
             .conns
             .get_mut(&link)
@@ -156,10 +185,9 @@ impl ClientChecker {
             .iter()
             .filter(|(_, clock)| clock.owner != super::feed::CONSUMER)
         {
-            let due_ms = clock.received_anywhere_ms.max(self.epoch_ms)
-                + clock.timeout_ms
-                + self.drift_ms(clock)
-                + bound_ms;
+            let silent_ms = clock.received_anywhere_ms.max(self.epoch_ms) + clock.timeout_ms;
+            let moved_ms = clock.last_move.map_or(0, SessionMove::timeout_end_ms);
+            let due_ms = silent_ms.max(moved_ms) + self.drift_ms(clock) + bound_ms;
             if now_ms > due_ms {
                 violated(
                     "G4",

@@ -119,10 +119,14 @@ impl CheckerFixture {
     }
 
     fn connect(&mut self, session: i64) -> usize {
+        self.connect_with_timeout(session, 4000)
+    }
+
+    fn connect_with_timeout(&mut self, session: i64, timeout_ms: i32) -> usize {
         let hello = SimHandshake {
             session,
             password_right: true,
-            timeout_ms: 4000,
+            timeout_ms,
             last_zxid_seen: Zxid::ZERO,
             read_only_field: false,
         };
@@ -599,6 +603,20 @@ fn sessions_expire_neither_early_nor_late() {
             },
         )
     });
+}
+
+#[test]
+fn only_in_an_ensemble_does_a_move_keep_the_earlier_timeout() {
+    for (in_ensemble, due_ms) in [(false, 1500), (true, 4500)] {
+        let mut case = CheckerFixture::open();
+        case.checker.settings.in_ensemble = in_ensemble;
+        case.now_ms = 500;
+        let link = case.connect_with_timeout(1, 1000);
+        case.commit(link, 1, Op::AttachSession { timeout_ms: 1000 });
+
+        case.checker.none_overdue(due_ms, 0);
+        violates("G4", &mut case, |c| c.checker.none_overdue(due_ms + 1, 0));
+    }
 }
 
 #[test]
