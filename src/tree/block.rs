@@ -201,7 +201,8 @@ impl<'a> NodeBlock<'a> {
         text::of(self.name_bytes()).expect("names are UTF-8")
     }
 
-    #[inline]
+    // A call would add about 1% to a get.
+    #[inline(always)]
     pub(super) fn data(self) -> Option<&'a [u8]> {
         let len = self.words[3] as u32;
         let start = self.label_range().end;
