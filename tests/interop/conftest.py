@@ -39,6 +39,7 @@ def pytest_addoption(pluginmanager):
 def pytest_configure(config):
     config.addinivalue_line("markers", "time_limit(seconds): how long this test may take, instead of 60 s")
     config.addinivalue_line("markers", "falconer_only(reason): not a statement about ZooKeeper; skipped on the oracle")
+    config.addinivalue_line("markers", "own_server: `server` is a new one, which no other test has used")
     config.pluginmanager.register(ordering)
     config.pluginmanager.register(prerequisites)
     namespaces.hide_mounts()
@@ -90,9 +91,15 @@ def quick_server():
 
 
 @pytest.fixture
-def server(quick_server):
+def server(request, quick_server):
     """A server with small ticks (sessions of 1 to 10 s) and all four-letter words, shared by the tests."""
-    yield from quick_server.lend()
+    # The sessions of earlier tests expire at any moment, which changes the server's zxid and its counts.
+    if request.node.get_closest_marker("own_server"):
+        own = Shared(QUICK)
+        request.addfinalizer(own.server.remove)
+        yield from own.lend()
+    else:
+        yield from quick_server.lend()
 
 
 @pytest.fixture

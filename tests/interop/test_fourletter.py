@@ -44,6 +44,7 @@ def test_isro_is_answered_where_read_only_mode_is_on(make_server):
     assert ask(server, "isro") == "rw"
 
 
+@pytest.mark.own_server
 def test_srvr(server, client):
     answer = ask(server, "srvr")
     assert re.fullmatch(VERSION + COUNTERS, answer), answer
@@ -112,6 +113,7 @@ def test_mntr_has_the_keys_that_dashboards_read(server):
         assert re.fullmatch(r"\d+(\.\d+)?", found["zk_" + key]), key
 
 
+@pytest.mark.own_server
 def test_mntr_counts(server, client, base):
     before = {key: float(value) for key, value in mntr(server).items() if key not in ("zk_version", "zk_server_state")}
     for i in range(10):
@@ -203,6 +205,7 @@ def test_dump_lists_sessions_nodes_and_connections(server, client, base):
     assert f"ip: /127.0.0.1:{client.sock.getsockname()[1]} sessionId: {sid(client)}\n" in answer
 
 
+@pytest.mark.own_server
 def test_counters_start_again(server, client, base):
     for _ in range(5):
         client.exists(base)

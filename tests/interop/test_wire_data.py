@@ -79,6 +79,7 @@ def test_children_are_names_with_the_stat_of_the_parent(client, base):
     body.end()
 
 
+@pytest.mark.own_server
 def test_the_root_and_the_system_nodes(client):
     root = client.exists("/")
     assert (root.czxid, root.ctime, root.mtime, root.version, root.ephemeral_owner) == (0, 0, 0, 0, 0)
@@ -264,6 +265,7 @@ def test_two_sessions_never_see_half_a_transaction(connect, base):
 # Errors and zxids
 
 
+@pytest.mark.own_server
 def test_refused_writes_take_a_zxid_and_reads_do_not(client, base):
     first = client.call(DELETE, path_version(base + "/none"))
     second = client.call(SET_DATA, set_data_record(base, b"x", 9))

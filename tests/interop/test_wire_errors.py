@@ -110,6 +110,7 @@ def test_reads_of_impossible_paths_find_no_node(client, op):
     assert client.code(GET_ACL, string("a")) == NO_NODE
 
 
+@pytest.mark.own_server
 def test_for_reads_the_empty_path_is_the_root(client):
     assert client.exists("") == client.exists("/")
     assert client.get_data("") == client.get_data("/")
