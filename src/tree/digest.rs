@@ -9,6 +9,7 @@ use super::nodes::NodeExtra;
 use super::path::HashedPath;
 use super::quota;
 use super::session::SessionRecord;
+use twox_hash::XxHash3_128;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 /// The hash of data at least this long is cached, so that a small request that deletes gigabytes
@@ -127,7 +128,7 @@ pub(super) fn data_item(path: HashedPath<'_>, data: Option<&[u8]>) -> u128 {
         return 0;
     }
     let tag = if data.is_some() { DATA } else { DATA_NULL };
-    xxh3_128_with_seed(data.unwrap_or_default(), path.hash ^ u64::from(tag) << 56)
+    XxHash3_128::oneshot_with_seed(path.hash ^ u64::from(tag) << 56, data.unwrap_or_default())
 }
 
 pub(super) fn session_item(id: i64, session: &SessionRecord) -> u128 {
@@ -142,4 +143,26 @@ pub(super) fn session_item(id: i64, session: &SessionRecord) -> u128 {
     fields.put(&owner.server.to_le_bytes());
     fields.put(&owner.shard.to_le_bytes());
     xxh3_128_with_seed(&fields.finish(), 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Snapshots store the digest and peers compare it, so it must not depend on the processor.
+    #[test]
+    fn the_data_item_is_xxh3_at_every_length() {
+        let path = HashedPath::of("/node");
+        let seed = path.hash ^ u64::from(DATA) << 56;
+        let data: Vec<u8> = (0..=u16::MAX).map(|n| (n % 251) as u8).collect();
+
+        for length in (0..=2100).chain([data.len()]) {
+            let data = &data[..length];
+            assert_eq!(
+                data_item(path, Some(data)),
+                xxh3_128_with_seed(data, seed),
+                "{length} bytes"
+            );
+        }
+    }
 }

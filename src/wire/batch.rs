@@ -18,7 +18,7 @@ use crate::limits::{BATCH_BYTES_POOLED, BATCH_TXNS_MAX, BLOCK_BYTES, TXN_BYTES_M
 use crate::txn::{ArchivedOp, ArchivedTxn, Change, Op, Txn};
 use crate::zxid::Zxid;
 use std::ops::Range;
-use xxhash_rust::xxh3::xxh3_128;
+use twox_hash::XxHash3_128;
 
 /// Size of the local header, which precedes the batch header and is specific to one server's disk.
 pub const LOCAL_HEADER_BYTES: usize = 64;
@@ -154,7 +154,7 @@ impl BatchHeader {
 fn chain_hash(buf: &mut [u8], bytes: usize) -> u128 {
     let stored: [u8; 16] = get(buf, CHAIN_FIELD.start);
     buf[CHAIN_FIELD].fill(0);
-    let hash = xxh3_128(&buf[LOCAL_HEADER_BYTES..LOCAL_HEADER_BYTES + bytes]);
+    let hash = XxHash3_128::oneshot(&buf[LOCAL_HEADER_BYTES..LOCAL_HEADER_BYTES + bytes]);
     buf[CHAIN_FIELD].copy_from_slice(&stored);
     hash
 }
