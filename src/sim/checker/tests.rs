@@ -620,6 +620,23 @@ fn only_in_an_ensemble_does_a_move_keep_the_earlier_timeout() {
 }
 
 #[test]
+fn a_second_move_keeps_the_first_timeout_only_while_that_may_run() {
+    // After a move at 500 ms, the timeout of 4 s and its lease of 5 s end at 9500 ms.
+    for (second_move_ms, due_ms) in [(9499, 9499 + 4000), (9500, 9500 + 1000)] {
+        let mut case = CheckerFixture::open();
+        case.checker.settings.in_ensemble = true;
+        for now_ms in [500, second_move_ms] {
+            case.now_ms = now_ms;
+            let link = case.connect_with_timeout(1, 1000);
+            case.commit(link, 1, Op::AttachSession { timeout_ms: 1000 });
+        }
+
+        case.checker.none_overdue(due_ms, 0);
+        violates("G4", &mut case, |c| c.checker.none_overdue(due_ms + 1, 0));
+    }
+}
+
+#[test]
 fn a_moved_session_is_not_served_on_its_old_connection() {
     let moved = |case: &mut CheckerFixture| {
         let link = case.connect(1);
