@@ -212,6 +212,8 @@ def test_a_mirror_that_loses_its_record_keeps_the_old_secret_protected(source, t
     root = new_root(source, target)
     target.admin.create(f"{root}/app", b"secret", [ANN, WRITER])
     source.admin.create(f"{root}/app", b"public", [BOB, WRITER])
+    # Earlier tests leave hundreds of records. Deleting those while the mirror waits for a response could exceed its timeout.
+    target.admin.delete("/falconer-mirrors/copies", recursive=True)
 
     def delete_the_record():
         target.check(root)
