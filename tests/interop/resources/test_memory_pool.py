@@ -17,6 +17,7 @@ from crowds import SETTINGS, Crowd, batches, failure_of, watch_megabyte
 from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionLoss, SystemZookeeperError
 from sessions import end
+from test_admin import metrics
 from test_java import SOURCES, class_path
 from tiers import RESOURCES
 
@@ -311,6 +312,28 @@ def test_an_idle_connection_keeps_no_memory_of_earlier_requests(make_server, act
             activity(connection)
         resident_mib.append(server.resident_mib())
     assert resident_mib[1] - resident_mib[0] < 12, resident_mib
+
+
+@pytest.mark.parametrize("value_bytes", [700_000, 900_000, 1_040_000])
+def test_an_unread_response_takes_little_more_memory_than_its_size(memory_limit, make_server, value_bytes):
+    admin_port = servers.free_port()
+    server = make_server({**SETTINGS, "admin.enableServer": "true", "admin.serverPort": admin_port}, prefix=memory_limit(512)).start()
+    open_session(server).create("/large", bytes(value_bytes))
+    readers = [open_session(server, receive_bytes=4096) for _ in range(150)]
+    idle_mib = server.resident_mib()
+
+    # More than the kernel takes, so that a response of each reader stays in the server.
+    for reader in readers:
+        reader.send_raw(framed(wire.GET_DATA, wire.path_watch("/large")) * 40)
+
+    def unread_mib():
+        return metrics(admin_port)['falconer_memory_part_bytes{part="replies"}'] / 2**20
+
+    def overhead():
+        return (server.resident_mib() - idle_mib) / unread_mib()
+
+    wire.eventually(lambda: unread_mib() > 0.9 * len(readers) * value_bytes / 2**20, describe=unread_mib)
+    wire.eventually(lambda: overhead() < 1.3, describe=overhead)
 
 
 def read_slowly(connection):

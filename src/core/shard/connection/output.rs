@@ -135,9 +135,15 @@ impl ConnOutput {
     pub(crate) fn reserve(&mut self, count: usize, response_bytes: usize) {
         // The last response must not find the buffer just too short.
         let spare_bytes = self.frames.capacity() - self.frames.len();
-        if count > 0 && spare_bytes < 2 * response_bytes {
-            self.frames.reserve(burst_bytes(count, response_bytes));
+        if count == 0 || spare_bytes >= 2 * response_bytes {
+            return;
         }
+
+        // Growing copies the unused capacity too, which then stays resident if the guess is wrong.
+        if spare_bytes > self.frames.len() / 8 {
+            return;
+        }
+        self.frames.reserve(burst_bytes(count, response_bytes));
     }
 
     /// Appends a part after all existing output, without copying it.
