@@ -64,6 +64,8 @@ GREEDY = [
 
 # All unread replies and unfinished requests together, and what the trees of the attacks take.
 RESIDENT_MIB_MAX = 2500
+# The tree of one attack.
+LEFT_BEHIND_MIB_MAX = 500
 
 SETTINGS = {
     "tickTime": 2000,
@@ -97,7 +99,11 @@ def named(names, among=CHOSEN):
 @pytest.mark.parametrize("attack, way", CASES, ids=lambda part: getattr(part, "__name__", part))
 def test_nobody_holds_up_the_others(attacked, attack, way):
     port = getattr(attacked, way)
+    before_mib = attacked.resident_mib()
     check_attack(attack, way, attacked, port, port)
+
+    # A snapshot in progress keeps the nodes that an attack has deleted. They would count against the next attacks.
+    wire.eventually(lambda: attacked.resident_mib() < before_mib + LEFT_BEHIND_MIB_MAX, within_s=120, describe=attacked.resident_mib)
 
 
 @pytest.mark.long_only(part="attacks")
