@@ -47,6 +47,8 @@ SHAPES = {
     "binary": lambda: ["".join(f"/{bit}" for bit in f"{number:013b}") for number in range(5000)],
     "random": random_paths,
 }
+# The server would otherwise grant sessions of 10 s, and shorten the command's timeout with them.
+LONG_SESSIONS = {**SETTINGS, "maxSessionTimeout": 90_000}
 
 
 def through_proxy(server, round_trips_max, *words):
@@ -63,7 +65,7 @@ def through_proxy(server, round_trips_max, *words):
 @pytest.mark.time_limit(300)
 @pytest.mark.parametrize("shape", SHAPES)
 def test_a_walk_needs_few_round_trips_whatever_the_shape(make_server, shape):
-    server = make_server(SETTINGS).start()
+    server = make_server(LONG_SESSIONS).start()
     paths = load(server, "/tree", SHAPES[shape]())
     assert through_proxy(server, 100, "ls", "-R", "/tree") == paths
     assert through_proxy(server, 100, "du", "-d", "0", "/tree")[1].split() == [str(len(paths))] * 2 + ["/tree"]
@@ -75,7 +77,7 @@ def test_a_walk_needs_few_round_trips_whatever_the_shape(make_server, shape):
 @pytest.mark.parametrize("shape", SHAPES)
 def test_a_mirror_needs_few_round_trips_whatever_the_shape(make_server, shape):
     """Counts those to both sides."""
-    server = make_server(SETTINGS).start()
+    server = make_server(LONG_SESSIONS).start()
     paths = load(server, "/tree", SHAPES[shape]())
     assert f"equal: {len(paths)} nodes" in through_proxy(server, 1000, "mirror", "/tree", "/copy", "--once")[-1]
 
@@ -83,7 +85,7 @@ def test_a_mirror_needs_few_round_trips_whatever_the_shape(make_server, shape):
 @pytest.mark.slow
 @pytest.mark.time_limit(300)
 def test_every_other_walk_needs_few_round_trips(make_server, tmp_path):
-    server = start(with_admin_port(make_server))
+    server = start(with_admin_port(make_server, LONG_SESSIONS))
     paths = load(server, "/tree", SHAPES["kafka"]())
     falconer("backup", tmp_path / "backup", "--server", server.hosts)
     for words in (["tree"], ["find"], ["grep", "x"]):
