@@ -94,7 +94,7 @@ impl ServerLease {
         now_ms < self.sequencer_ran_ms.load(Ordering::Relaxed) + LEASE_MS_MIN
     }
 
-    pub(crate) fn on_opened(&self, now_ms: u64) {
+    pub fn on_opened(&self, now_ms: u64) {
         self.opened_ms.fetch_max(now_ms, Ordering::Relaxed);
     }
 

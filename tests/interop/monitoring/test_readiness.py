@@ -9,6 +9,7 @@ import signal
 import socket
 import subprocess
 import threading
+import time
 import urllib.error
 import urllib.request
 
@@ -17,6 +18,7 @@ import servers
 from server_lists import falconer, site  # noqa: F401
 from sessions import end, kazoo_client
 from test_members import until
+from tiers import SLOWNESS
 
 # ruff: noqa: F811
 
@@ -163,3 +165,15 @@ def test_the_status_says_that_the_servers_belong_to_different_clusters(site):
         until("it names both peers", lambda n=number: advice(site, n).count("is running, but it") == 2)
         assert "cluster" in advice(site, number)
         assert "Start" not in advice(site, number)
+
+
+@SLOWNESS
+def test_a_standalone_server_is_ready_when_it_says_so_after_a_long_start(make_server):
+    # Initializing the data directory takes longer than a lease, as loading a large tree would.
+    strace = ["strace", "-D", "-qq", "-o", "/dev/null", "-e", "trace=fsync", "-e", "inject=fsync:delay_exit=6000000:when=1"]
+    server = make_server({"4lw.commands.whitelist": "*", "admin.enableServer": "false"}, prefix=strace)
+    began = time.monotonic()
+    server.start()
+
+    assert time.monotonic() - began > 6
+    assert "Mode: standalone" in servers.four_letters(server.port, b"srvr")

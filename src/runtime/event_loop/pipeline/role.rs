@@ -71,6 +71,11 @@ impl PipelineDriver {
             self.server.serving.store(serves, Ordering::Release);
         }
         let is_ready = self.pipeline.sequencer().has_started();
+        // The shards of a standalone server are open from the start, so none reports an opening.
+        // After a start that outlasts a lease, it would not be ready until its first renewal.
+        if self.standalone && is_ready && !self.role_tracker.started {
+            self.server.lease.on_opened(now.ms);
+        }
         if is_ready != self.server.ready.load(Ordering::Relaxed) {
             self.server.ready.store(is_ready, Ordering::Release);
         }
