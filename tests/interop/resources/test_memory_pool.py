@@ -17,7 +17,7 @@ from crowds import SETTINGS, Crowd, batches, failure_of, watch_megabyte
 from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionLoss, SystemZookeeperError
 from sessions import end
-from test_admin import metrics
+from test_admin import metrics, wait_for
 from test_java import SOURCES, class_path
 from tiers import RESOURCES
 
@@ -318,6 +318,7 @@ def test_an_idle_connection_keeps_no_memory_of_earlier_requests(make_server, act
 def test_an_unread_response_takes_little_more_memory_than_its_size(memory_limit, make_server, value_bytes):
     admin_port = servers.free_port()
     server = make_server({**SETTINGS, "admin.enableServer": "true", "admin.serverPort": admin_port}, prefix=memory_limit(512)).start()
+    wait_for(admin_port, "/readyz")
     open_session(server).create("/large", bytes(value_bytes))
     readers = [open_session(server, receive_bytes=4096) for _ in range(150)]
     idle_mib = server.resident_mib()
