@@ -133,6 +133,9 @@ def effective_settings(directory, file_name, text):
     """The settings that result from a configuration file, as {"section.key": value}; None if the file is rejected."""
     if not (directory / "tls").exists():
         (directory / "tls").symlink_to(servers.ROOT / "tests" / "tls")
+        # `data.create_dirs = false` is only valid with the directory.
+        (directory / "data").mkdir()
+        (directory / "falconer-data").mkdir()
         (directory / "private").touch(0o600)
         (directory / "private").write_text('Server { org.apache.zookeeper.server.auth.DigestLoginModule required user_bob="secret"; };')
     (directory / file_name).write_text(text)
