@@ -8,15 +8,17 @@
 //! way. If only this server does, its digest differs and `integrity` replaces it.
 
 use super::block::{NONE, NodeHeader};
+use super::children::{ChildChange, ChildStat};
 use super::digest::{PendingStats, StatItem};
 use super::heap::{Heap, HeapHandle};
-use super::nodes::{NodeExtra, NodeInit, NodeLocation, ROOT, makes_parent_busy};
+use super::nodes::{NodeLocation, ROOT, makes_parent_busy};
 use super::owner::{NodeOwner, is_session};
 use super::path::HashedPath;
 use super::preconditions::{
     ApplyResult, EXISTS, MISSING, NO_SESSION, check_new_version, check_parent,
 };
 use super::reap::ReapKey;
+use super::records::Record;
 use super::removal::Removal;
 use super::session::{SessionRecord, native};
 use super::totals::SubtreeTotals;
@@ -244,33 +246,28 @@ impl TreeState {
     #[inline]
     pub(super) fn before_stat_change(&mut self, node: HeapHandle, path: HashedPath<'_>) {
         self.close_parent(self.node(node).node().number());
-        self.remove_stat(node, self.node(node).extra().as_ref(), path.hash);
+        self.remove_stat(node, self.node(node).child_stat(), path.hash);
     }
 
     /// Reverses [`TreeState::before_stat_change`] after the stat has changed.
     #[inline]
     pub(super) fn after_stat_change(&mut self, node: HeapHandle, path: HashedPath<'_>) {
-        self.add_stat(node, self.node(node).extra().as_ref(), path.hash);
+        self.add_stat(node, self.node(node).child_stat(), path.hash);
     }
 
     #[inline(always)]
-    pub(super) fn remove_stat(
-        &mut self,
-        node: HeapHandle,
-        extra: Option<&NodeExtra>,
-        path_hash: u64,
-    ) {
+    pub(super) fn remove_stat(&mut self, node: HeapHandle, children: ChildStat, path_hash: u64) {
         if let Some((number, due)) =
-            self.queue_stat(node, extra, path_hash, |pending| &mut pending.removed)
+            self.queue_stat(node, children, path_hash, |pending| &mut pending.removed)
         {
             self.reap.remove(number, due);
         }
     }
 
     #[inline(always)]
-    pub(super) fn add_stat(&mut self, node: HeapHandle, extra: Option<&NodeExtra>, path_hash: u64) {
+    pub(super) fn add_stat(&mut self, node: HeapHandle, children: ChildStat, path_hash: u64) {
         if let Some((number, due)) =
-            self.queue_stat(node, extra, path_hash, |pending| &mut pending.added)
+            self.queue_stat(node, children, path_hash, |pending| &mut pending.added)
         {
             self.reap.insert(number, due);
         }
@@ -310,7 +307,7 @@ impl TreeState {
     fn queue_stat(
         &mut self,
         node: HeapHandle,
-        extra: Option<&NodeExtra>,
+        children: ChildStat,
         path_hash: u64,
         list: impl FnOnce(&mut PendingStats) -> &mut Vec<StatItem>,
     ) -> Option<(u32, ReapKey)> {
@@ -319,9 +316,9 @@ impl TreeState {
         }
         let node = self.view.node(node);
         if self.view.digest().is_some() {
-            list(&mut self.pending_stats).push(node.unhashed_stat(path_hash, extra));
+            list(&mut self.pending_stats).push(node.unhashed_stat(path_hash, children));
         }
-        extra.and_then(|extra| due(&node, extra))
+        due(&node, children)
     }
 
     #[inline]
@@ -365,13 +362,14 @@ impl TreeState {
 }
 
 /// Returns the node's entry in the reap index. A node with children has none.
-fn due(node: &NodeRef<'_>, extra: &NodeExtra) -> Option<(u32, ReapKey)> {
-    if extra.count > 0 || extra.owner == 0 {
+#[inline]
+fn due(node: &NodeRef<'_>, children: ChildStat) -> Option<(u32, ReapKey)> {
+    if children.count > 0 || node.owner() == 0 {
         return None;
     }
     let due = ReapKey::of(
-        NodeOwner::of(extra.owner),
-        extra.creates,
+        NodeOwner::of(node.owner()),
+        children.creates,
         node.ctime_ms(),
         node.mtime_ms(),
     )?;
@@ -564,10 +562,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
                 key: path.key,
             });
         }
-        self.state
-            .locate(path, path.parent_number)
-            .or_else(|| self.state.find_unindexed(path.node.path))
-            .ok_or(MISSING)
+        self.state.locate(path, path.parent_number).ok_or(MISSING)
     }
 
     fn intern(&mut self, acl: &ArchivedAclOption<'t>) -> AclId {
@@ -591,57 +586,39 @@ impl<'t> TxnApplier<'_, '_, 't> {
         parent_creates: u32,
     ) -> ApplyResult<NodeLocation> {
         let hashed @ HashedPath { path, .. } = target.node;
-        let parent_path = target.parent.path;
         let name = target.name();
-        let key = target.key;
-        let (parent, mut record) = self.parent_of_new(target)?;
+        let (parent, record) = self.parent_of_new(target)?;
         let session = is_session(owner).then(|| self.session(owner)).transpose()?;
-        check_parent(is_session(record.owner), record.creates, parent_creates)?;
+        let parent_node = self.state.node(record.node);
+        let parent_acl = parent_node.acl_id();
+        let creates = record.children.stat().creates;
+        check_parent(is_session(parent_node.owner()), creates, parent_creates)?;
         // The last check, after which the create cannot fail.
-        if !record
-            .children
-            .try_insert(&mut self.state.heap, name.as_bytes(), 0)
-        {
+        if self.state.locate(target, parent).is_some() {
             return Err(EXISTS);
         }
+
         self.state.open_parent(parent, &record, target.parent);
+        self.state
+            .change_child((parent, record), name, ChildChange::Create, self.zxid);
+
         let data_bytes = data.map_or(0, <[u8]>::len);
         let acl = self.intern(acl);
-        let parent_acl = self.state.node(record.node).acl_id();
-        let head = NodeHeader::of(self.zxid, self.time_ms, acl.0, parent);
-        let totals = SubtreeTotals::of_node(path, data_bytes);
-        let (heap, root) = self.state.parts();
-        let location = NodeLocation {
-            handle: root.nodes.create(
-                heap,
-                &NodeInit {
-                    head,
-                    owner,
-                    name,
-                    data,
-                },
-                record.children,
-                totals,
-            ),
-            key,
+        let fields = NodeHeader {
+            owner,
+            ..NodeHeader::of(self.zxid, self.time_ms, acl.0, parent)
         };
+        let (heap, root) = self.state.parts();
+        let location = root.nodes.create(heap, target.key, &fields, name, data);
         root.data_bytes += (path.len() + data_bytes) as u64;
         if makes_parent_busy(parent_creates) {
-            root.nodes.store_path(heap, record.node, parent_path);
+            root.nodes.store_path(heap, record.node, target.parent.path);
         }
-        if self.state.unindexed.is_open() {
-            self.state.unindexed.push(location);
-        } else {
-            self.state
-                .view
-                .root
-                .nodes
-                .index(&mut self.state.heap, location);
-        }
-        if parent != ROOT {
-            self.state.add_to_totals(record.parent, totals, parent_path);
-        }
-        self.state.after_stat_change(location.handle, hashed);
+
+        let totals = SubtreeTotals::of_node(path, data_bytes);
+        self.state.add_to_totals(parent, totals, path);
+        self.state
+            .add_stat(location.handle, ChildStat::none(self.zxid), hashed.hash);
         self.state.digest_data(location, hashed, data);
         if let Some(session) = session {
             let number = self.state.node(location.handle).node().number();
@@ -666,20 +643,17 @@ impl<'t> TxnApplier<'_, '_, 't> {
     /// Returns the number and the record of a new node's parent. It gets them if it has none, which
     /// clients cannot observe.
     #[inline]
-    fn parent_of_new(&mut self, path: &ChangePath<'_>) -> ApplyResult<(u32, NodeExtra)> {
+    fn parent_of_new(&mut self, path: &ChangePath<'_>) -> ApplyResult<(u32, Record)> {
         let mut number = path.parent_number;
         if number == NONE {
-            if let Some(found) = self.state.recent_parent(path.parent) {
+            if let Some(found) = self.state.guessed_parent(path) {
                 return Ok(found);
             }
             let mut location = self.find(&ChangePath::of_node(self.state, path.parent.path))?;
             let (heap, root) = self.state.parts();
             number = root.nodes.number(heap, &mut location);
         }
-        Ok((
-            number,
-            self.state.root.nodes.record(self.state.heap.mem(), number),
-        ))
+        Ok((number, self.state.record(number)))
     }
 
     /// Returns the node's location after a quota update, which moves the node if it is itself a
@@ -721,7 +695,14 @@ impl<'t> TxnApplier<'_, '_, 't> {
         let (heap, root) = self.state.parts();
         // A snapshot has counts only for nodes that have had a child created. The children of
         // `/zookeeper` exist from the start.
-        if root.child_sets.is_counting && root.nodes.record(heap.mem(), fields.parent).creates != 0
+        if root.child_sets.is_counting
+            && root
+                .nodes
+                .record(heap.mem(), fields.parent)
+                .children
+                .stat()
+                .creates
+                != 0
         {
             root.child_sets.add(heap, fields.parent, 1);
         }
@@ -756,10 +737,6 @@ impl<'t> TxnApplier<'_, '_, 't> {
         let mut location = self.find(target)?;
         let acl = self.intern(acl);
         self.state.before_stat_change(location.handle, hashed);
-        let (heap, root) = self.state.parts();
-        let number = root.nodes.number(heap, &mut location);
-        root.nodes
-            .change_extra(heap, number, |extra| extra.aversion = aversion);
         let fields = self.state.node(location.handle).node().fields();
         let (heap, root) = self.state.parts();
         root.nodes.rewrite(
@@ -767,6 +744,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
             &mut location,
             &NodeHeader {
                 acl: acl.0,
+                aversion,
                 ..fields
             },
             None,

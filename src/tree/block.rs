@@ -3,8 +3,10 @@
 //! The label is the node's name, or its whole path. Only a path starts with a slash.
 //!
 //! ```text
-//! block   czxid   ctime   parent | number << 32   data length | ACL << 32 | changed << 63
-//!         if changed: mzxid   mtime   version         label length u8 (255: a u32 follows)   label   data
+//! block   czxid   ctime   parent | number << 32   data length | ACL << 32 | owned << 62 | changed << 63
+//!         if changed: mzxid   mtime   version | aversion << 32
+//!         if owned: owner
+//!         label length u8 (255: a u32 follows)   label   data
 //! ```
 
 use super::heap::{Heap, HeapHandle, HeapRef, bytes, bytes_mut};
@@ -18,10 +20,13 @@ pub(super) const NONE: u32 = u32::MAX;
 const NULL: u32 = u32::MAX;
 /// Flag: the node was modified after creation, so its block has the long header.
 const CHANGED: u64 = 1 << 63;
+/// Flag: the header ends with the node's owner.
+const OWNED: u64 = 1 << 62;
 const PLAIN_WORDS: usize = 4;
-const CHANGED_WORDS: usize = 7;
+/// What the flag [`CHANGED`] adds to the header.
+const CHANGE_WORDS: usize = 3;
 /// Exclusive upper bound of ACL ids.
-const ACLS_MAX: u32 = 1 << 31;
+const ACLS_MAX: u32 = 1 << 30;
 
 /// A znode's block in the heap.
 #[derive(Clone, Copy)]
@@ -37,6 +42,9 @@ pub(super) struct NodeHeader {
     pub(super) ctime_ms: i64,
     pub(super) mtime_ms: i64,
     pub(super) version: i32,
+    pub(super) aversion: i32,
+    /// ZooKeeper's encoding, see [`super::owner`].
+    pub(super) owner: i64,
     pub(super) acl: u32,
     /// The parent's number.
     pub(super) parent: u32,
@@ -52,56 +60,64 @@ impl NodeHeader {
             ctime_ms,
             mtime_ms: ctime_ms,
             version: 0,
+            aversion: 0,
+            owner: 0,
             acl,
             parent,
             number: NONE,
         }
     }
 
-    fn is_changed(&self) -> bool {
-        self.mzxid != self.czxid || self.mtime_ms != self.ctime_ms || self.version != 0
+    #[inline]
+    fn flags(&self) -> u64 {
+        let is_changed = self.mzxid != self.czxid
+            || self.mtime_ms != self.ctime_ms
+            || self.version != 0
+            || self.aversion != 0;
+        let changed = if is_changed { CHANGED } else { 0 };
+        let owned = if self.owner != 0 { OWNED } else { 0 };
+        changed | owned
     }
 
     fn relations(&self) -> u64 {
         u64::from(self.parent) | u64::from(self.number) << 32
     }
 
+    #[inline]
     fn words(&self) -> usize {
-        if self.is_changed() {
-            CHANGED_WORDS
-        } else {
-            PLAIN_WORDS
-        }
+        header_words(self.flags())
     }
 
     /// Writes the header and returns the rest of the block, which holds the length-prefixed label
     /// and the data.
     #[inline]
     fn write<'o>(&self, out: &'o mut [u64], data: Option<&[u8]>) -> &'o mut [u8] {
-        assert!(self.acl < ACLS_MAX, "more than 2 billion ACLs");
-        let sizes = u64::from(data.map_or(NULL, |d| d.len() as u32)) | u64::from(self.acl) << 32;
+        assert!(self.acl < ACLS_MAX, "more than a billion ACLs");
+        let flags = self.flags();
+        let data_bytes = data.map_or(NULL, |data| data.len() as u32);
+        let sizes = u64::from(data_bytes) | u64::from(self.acl) << 32 | flags;
+        let (header, rest) = out.split_at_mut(header_words(flags));
+
         let plain = [self.czxid.0, self.ctime_ms as u64, self.relations(), sizes];
-        if !self.is_changed() {
-            out[..PLAIN_WORDS].copy_from_slice(&plain);
-            return bytes_mut(&mut out[PLAIN_WORDS..]);
+        header[..PLAIN_WORDS].copy_from_slice(&plain);
+        if flags & CHANGED != 0 {
+            let versions = u64::from(self.version as u32) | u64::from(self.aversion as u32) << 32;
+            let changes = [self.mzxid.0, self.mtime_ms as u64, versions];
+            header[PLAIN_WORDS..][..CHANGE_WORDS].copy_from_slice(&changes);
         }
-        let [czxid, ctime_ms, relations, sizes] = plain;
-        let changes = [
-            self.mzxid.0,
-            self.mtime_ms as u64,
-            u64::from(self.version as u32),
-        ];
-        out[..CHANGED_WORDS].copy_from_slice(&[
-            czxid,
-            ctime_ms,
-            relations,
-            sizes | CHANGED,
-            changes[0],
-            changes[1],
-            changes[2],
-        ]);
-        bytes_mut(&mut out[CHANGED_WORDS..])
+        if flags & OWNED != 0 {
+            header[header.len() - 1] = self.owner as u64;
+        }
+        bytes_mut(rest)
     }
+}
+
+/// Returns the length of a header whose fourth word has these flags.
+#[inline(always)]
+fn header_words(flags: u64) -> usize {
+    let changed = usize::from(flags & CHANGED != 0);
+    let owned = usize::from(flags & OWNED != 0);
+    PLAIN_WORDS + CHANGE_WORDS * changed + owned
 }
 
 impl<'a> NodeBlock<'a> {
@@ -112,8 +128,9 @@ impl<'a> NodeBlock<'a> {
         }
     }
 
-    fn is_changed(self) -> bool {
-        self.words[3] & CHANGED != 0
+    #[inline]
+    fn header_words(self) -> usize {
+        header_words(self.words[3])
     }
 
     #[inline]
@@ -122,19 +139,20 @@ impl<'a> NodeBlock<'a> {
             *self.words.first_chunk().expect("every block has a header");
         let fields = NodeHeader {
             number: self.number(),
+            owner: self.owner(),
             ..NodeHeader::of(Zxid(czxid), ctime_ms as i64, self.acl(), self.parent())
         };
         if sizes & CHANGED == 0 {
             return fields;
         }
-        let [.., mzxid, mtime_ms, version] = *self
-            .words
-            .first_chunk::<CHANGED_WORDS>()
+        let [mzxid, mtime_ms, versions] = *self.words[PLAIN_WORDS..]
+            .first_chunk::<CHANGE_WORDS>()
             .expect("a modified node has the long header");
         NodeHeader {
             mzxid: Zxid(mzxid),
             mtime_ms: mtime_ms as i64,
-            version: version as i32,
+            version: versions as i32,
+            aversion: (versions >> 32) as i32,
             ..fields
         }
     }
@@ -142,8 +160,7 @@ impl<'a> NodeBlock<'a> {
     /// Whether the header, the label and the data lie within the block. Only memory corruption
     /// makes this false.
     pub(super) fn is_well_formed(self) -> bool {
-        let has_header = self.words.len() > PLAIN_WORDS
-            && (!self.is_changed() || self.words.len() > CHANGED_WORDS);
+        let has_header = self.words.len() > PLAIN_WORDS && self.words.len() > self.header_words();
         has_header && self.label_range().end + self.data_bytes() as usize <= self.rest().len()
     }
 
@@ -155,19 +172,22 @@ impl<'a> NodeBlock<'a> {
         (self.words[2] >> 32) as u32
     }
 
+    #[inline]
+    pub(super) fn owner(self) -> i64 {
+        if self.words[3] & OWNED == 0 {
+            return 0;
+        }
+        self.words[self.header_words() - 1] as i64
+    }
+
     pub(super) fn acl(self) -> u32 {
         (self.words[3] >> 32) as u32 & (ACLS_MAX - 1)
     }
 
     /// Returns the bytes after the header: the length-prefixed label and the data.
+    #[inline]
     fn rest(self) -> &'a [u8] {
-        bytes(
-            &self.words[if self.is_changed() {
-                CHANGED_WORDS
-            } else {
-                PLAIN_WORDS
-            }..],
-        )
+        bytes(&self.words[self.header_words()..])
     }
 
     /// Returns the range of the label within `rest`.

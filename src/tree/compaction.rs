@@ -6,6 +6,7 @@
 //! older versions keep their own copies.
 
 use super::TreeState;
+use super::block::{NONE, NodeBlock};
 use super::owner::NodeOwner;
 
 /// Budget of name and path bytes per part. With longer paths, a call processes fewer parts.
@@ -69,12 +70,10 @@ impl TreeState {
     fn compact_nodes(&mut self, at: u64, read_bytes: &mut usize) -> Option<u64> {
         let (heap, root) = self.parts();
         let (nodes, next) = root.nodes.compact_part(heap, at, read_bytes);
-        for number in nodes {
+        for number in nodes.into_iter().filter(|number| *number != NONE) {
             root.child_sets.compact(heap, number);
-            let owner = root
-                .nodes
-                .extra(heap.mem(), number)
-                .map_or(0, |extra| extra.owner);
+            let node = root.nodes.numbered(heap.mem(), number);
+            let owner = NodeBlock::at(heap.mem(), node).owner();
             if let NodeOwner::Session(id) = NodeOwner::of(owner) {
                 root.sessions.compact_nodes(heap, id, number);
             }

@@ -5,7 +5,7 @@
 //! layouts agree. The digest detects bugs and memory corruption. It is not cryptographic.
 
 use super::block::NodeHeader;
-use super::nodes::NodeExtra;
+use super::children::ChildStat;
 use super::path::HashedPath;
 use super::quota;
 use super::session::SessionRecord;
@@ -60,21 +60,22 @@ impl StatItem {
     pub(super) fn new(
         path_hash: u64,
         node: &NodeHeader,
-        extra: Option<&NodeExtra>,
+        children: ChildStat,
         acl: u64,
     ) -> StatItem {
-        let (pzxid, owner, aversion, creates, count) = extra
-            .map_or((node.czxid, 0, 0, 0, 0), |e| {
-                (e.pzxid, e.owner, e.aversion, e.creates, e.count)
-            });
+        let ChildStat {
+            pzxid,
+            creates,
+            count,
+        } = children;
         let mut fields = DigestFields::new(STAT);
         for field in [node.czxid.0, node.mzxid.0, pzxid.0, acl] {
             fields.put(&field.to_le_bytes());
         }
-        for field in [node.ctime_ms, node.mtime_ms, owner] {
+        for field in [node.ctime_ms, node.mtime_ms, node.owner] {
             fields.put(&field.to_le_bytes());
         }
-        for field in [node.version as u32, aversion as u32, creates, count] {
+        for field in [node.version as u32, node.aversion as u32, creates, count] {
             fields.put(&field.to_le_bytes());
         }
         StatItem {

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! TreeView ── TreeRoot ── NodeStore ── PathIndex: keyed hash of the path -> block: stat, name, data
-//!  │           │           └────────── RecordTable: records of parents and owned nodes ── HeapBTree: names of the children
+//!  │           │           └────────── RecordTable: parents and owned nodes ── ChildList: log ── HeapBTree of names
 //!  │           └───────── SessionStore ── HeapBTree: id -> record ── HeapBTree: numbers of ephemeral nodes
 //!  └── AclLists, Quotas   nodes and sessions live in the Heap; versions share unchanged blocks
 //! TreeState = newest TreeView + writer-only indexes: AclTable, ReapIndex
@@ -19,6 +19,7 @@ mod acl;
 mod apply;
 mod block;
 pub mod child_sets;
+mod children;
 mod compaction;
 mod digest;
 mod flip;
@@ -41,6 +42,7 @@ mod preconditions;
 mod prefetch;
 mod quota;
 mod reap;
+mod records;
 mod removal;
 pub mod replacement;
 mod replay;
@@ -50,7 +52,6 @@ mod search;
 mod session;
 pub mod slab;
 pub mod snapshot;
-mod table;
 #[cfg(test)]
 mod tests;
 mod totals;
@@ -75,10 +76,12 @@ pub use view::{NodeRef, TreeView};
 pub use walk::TreeDamage;
 
 use acl::{AclLists, AclTable};
-use block::{NodeBlock, NodeHeader};
+use block::NodeHeader;
+use children::{ChildList, ChildStat};
 use falconer_wire::zxid::Zxid;
 use heap::Heap;
-use nodes::{NodeInit, NodeStore};
+use nodes::NodeStore;
+use ordered::HeapBTree;
 use quota::Quotas;
 use reap::ReapIndex;
 use session::SessionStore;
@@ -104,7 +107,7 @@ pub struct TreeState {
     parent_numbers: resolve::ParentNumbers,
     totals_writer: totals::TotalsWriter,
     pending_stats: digest::PendingStats,
-    unindexed: replay::UnindexedNodes,
+    logged_parents: children::LoggedParents,
     /// By server id: the disk that was admitted last, and the zxid of its first admission.
     /// Snapshots do not include this.
     admissions: BTreeMap<u16, (u128, Zxid)>,
@@ -131,60 +134,50 @@ impl TreeState {
     pub fn with_seed(with_digest: bool, seed: u64) -> TreeState {
         let mut state = TreeState::empty(with_digest, seed);
         let read_only = state.acls.intern_read_only(&mut state.view.acls);
+        let header = |acl: AclId, parent| NodeHeader::of(Zxid::ZERO, 0, acl.0, parent);
+
         let open = state.acls.add_ref(AclId::OPEN);
-        let (heap, root) = state.parts();
-        let node = NodeBlock::store(
-            heap,
-            &NodeHeader::of(Zxid::ZERO, 0, open.0, nodes::ROOT),
-            "",
-            Some(b""),
-        );
-        let mut top = root.nodes.location_of(node, path::ROOT);
-        root.nodes.index(heap, top);
-        assert_eq!(root.nodes.number(heap, &mut top), nodes::ROOT);
-        root.data_bytes = path::ROOT.len() as u64;
-        let mut parent = nodes::ROOT;
-        for path in ["/zookeeper", "/zookeeper/quota", "/zookeeper/config"] {
-            let acl = if path == "/zookeeper/config" {
-                read_only
-            } else {
-                state.acls.add_ref(AclId::OPEN)
-            };
-            let init = NodeInit {
-                head: NodeHeader::of(Zxid::ZERO, 0, acl.0, parent),
-                owner: 0,
-                name: path::name(path),
-                data: Some(b""),
-            };
-            let totals = SubtreeTotals::of_node(path, 0);
-            if parent != nodes::ROOT {
-                state.add_to_totals(nodes::ROOT, totals, path);
-            }
-            let (heap, root) = state.parts();
-            let mut siblings = root.nodes.record(heap.mem(), parent).children;
-            siblings.insert(heap, init.name.as_bytes(), 0);
-            let node = root.nodes.create(heap, &init, siblings, totals);
-            let mut location = root.nodes.location_of(node, path);
-            root.nodes.index(heap, location);
-            root.data_bytes += path.len() as u64;
-            match path {
-                "/zookeeper" => parent = root.nodes.number(heap, &mut location),
-                "/zookeeper/config" => {
-                    let number = root.nodes.number(heap, &mut location);
-                    root.nodes
-                        .change_extra(heap, number, |extra| extra.aversion = -1);
-                }
-                _ => {}
-            }
-        }
-        // System nodes do not count as child creations.
-        for parent in [nodes::ROOT, parent] {
-            let (heap, root) = state.parts();
-            root.nodes
-                .change_extra(heap, parent, |extra| extra.creates = 0);
-        }
+        let root = state.add_system_node(path::ROOT, &header(open, nodes::ROOT), &["zookeeper"]);
+        assert_eq!(root, nodes::ROOT);
+
+        let open = state.acls.add_ref(AclId::OPEN);
+        let system = state.add_system_node("/zookeeper", &header(open, root), &["config", "quota"]);
+
+        let open = state.acls.add_ref(AclId::OPEN);
+        state.add_system_node("/zookeeper/quota", &header(open, system), &[]);
+
+        let config = NodeHeader {
+            aversion: -1,
+            ..header(read_only, system)
+        };
+        state.add_system_node(path::CONFIG, &config, &[]);
+
         state.view.root.digest = with_digest.then(|| state.compute_digest());
         state
+    }
+
+    /// Adds a node with empty data and the sorted names of its children, which do not count as
+    /// creations. Returns its number.
+    fn add_system_node(&mut self, path: &str, header: &NodeHeader, children: &[&str]) -> u32 {
+        let (heap, root) = self.parts();
+        let key = root.nodes.key(path);
+        let mut location = root
+            .nodes
+            .create(heap, key, header, path::name(path), Some(b""));
+        let number = root.nodes.number(heap, &mut location);
+        root.data_bytes += path.len() as u64;
+
+        let names = HeapBTree::of_sorted(heap, children.iter().map(|name| name.as_bytes()));
+        let stat = ChildStat {
+            count: children.len() as u32,
+            ..ChildStat::default()
+        };
+        self.set_children(number, ChildList::new(names, stat));
+
+        if path != path::ROOT {
+            self.add_to_totals(header.parent, SubtreeTotals::of_node(path, 0), path);
+        }
+        number
     }
 
     fn empty(with_digest: bool, seed: u64) -> TreeState {
@@ -223,7 +216,7 @@ impl TreeState {
             parent_numbers: Default::default(),
             totals_writer: Default::default(),
             pending_stats: Default::default(),
-            unindexed: Default::default(),
+            logged_parents: Default::default(),
             admissions: BTreeMap::new(),
         }
     }
@@ -260,7 +253,10 @@ impl TreeState {
             largest_object_bytes: self.heap.largest_object_bytes(),
             acls: self.view.acls.clone(),
             quotas: self.view.quotas.clone(),
-            root: self.view.root,
+            root: TreeRoot {
+                nodes: self.root.nodes.as_of(self.applied()),
+                ..self.root
+            },
         })
     }
 

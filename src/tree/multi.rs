@@ -5,8 +5,9 @@
 //! read. Each path is looked up once, and `apply` continues from the result.
 
 use super::block::NONE;
+use super::children::ChildStat;
 use super::heap::HeapHandle;
-use super::nodes::{NodeExtra, NodeLocation};
+use super::nodes::NodeLocation;
 use super::owner::is_session;
 use super::path::{self, HashedPath};
 use super::preconditions::{
@@ -44,7 +45,8 @@ impl NodeShape {
         let shape = NodeShape::of(
             node.node().number(),
             node.node().parent(),
-            &node.extra().unwrap_or_default(),
+            node.owner(),
+            node.child_stat(),
         );
         if shape.number == NONE {
             NodeShape {
@@ -57,11 +59,11 @@ impl NodeShape {
     }
 
     #[inline]
-    fn of(number: u32, parent: u32, record: &NodeExtra) -> NodeShape {
+    fn of(number: u32, parent: u32, owner: i64, children: ChildStat) -> NodeShape {
         NodeShape {
-            is_ephemeral: is_session(record.owner),
-            creates: record.creates,
-            children: record.count,
+            is_ephemeral: is_session(owner),
+            creates: children.creates,
+            children: children.count,
             number,
             parent,
             handle: HeapHandle::NONE,
@@ -218,8 +220,16 @@ impl<'t> MultiCheck<'_, 't> {
 
     #[inline(always)]
     fn parent(&mut self, path: &ChangePath<'t>) -> ApplyResult<&mut NodeShape> {
-        let look_up = |state: &TreeState| match state.recent_parent(path.parent) {
-            Some((number, record)) => Some(NodeShape::of(number, record.parent, &record)),
+        let look_up = |state: &TreeState| match state.guessed_parent(path) {
+            Some((number, record)) => {
+                let owner = state.node(record.node).owner();
+                Some(NodeShape::of(
+                    number,
+                    record.parent,
+                    owner,
+                    record.children.stat(),
+                ))
+            }
             None => state
                 .locate_existing(path.parent.path)
                 .map(|found| NodeShape::at(state, found)),
@@ -246,10 +256,8 @@ impl<'t> MultiCheck<'_, 't> {
         match self.node(path, parent).replace(NodeShape::of(
             NONE,
             parent,
-            &NodeExtra {
-                owner,
-                ..NodeExtra::default()
-            },
+            owner,
+            ChildStat::default(),
         )) {
             Some(_) => Err(EXISTS),
             None => Ok((parent, HeapHandle::NONE)),

@@ -1,7 +1,7 @@
 //! Storage of znodes in the heap.
 //!
-//! Each node is one immutable block. Only a node that has had children, has an owner or has changed
-//! its ACL also gets a number and a table record. Blocks move, so children refer to their parent by
+//! Each node is one immutable block. Only a node that has had children or has an owner also gets a
+//! number and a [record](super::records). Blocks move, so children refer to their parent by
 //! number.
 //!
 //! A lookup uses a keyed hash of the path, and then verifies the names along the parents up to the
@@ -13,10 +13,9 @@
 
 use super::block::{NONE, NodeBlock, NodeHeader, is_path};
 use super::heap::{Heap, HeapHandle, HeapRef};
-use super::ordered::{BTreeIter, HeapBTree};
+use super::ordered::KeysWithChanges;
 use super::path_index::{NODE_LINES, PathIndex, TOGETHER};
-use super::table::{RECORD_WORDS, RecordTable};
-use super::totals::SubtreeTotals;
+use super::records::{Record, RecordTable};
 use falconer_wire::text;
 use falconer_wire::zxid::Zxid;
 use smallvec::SmallVec;
@@ -67,72 +66,6 @@ pub(super) fn is_same(one: &[u8], other: &[u8]) -> bool {
     }
 }
 
-/// The table record of a numbered node: the fields that most nodes do not need.
-#[derive(Clone, Copy, Default)]
-pub(super) struct NodeExtra {
-    pub(super) pzxid: Zxid,
-    /// ZooKeeper's encoding, see [`super::owner`].
-    pub(super) owner: i64,
-    /// Number of children ever created: ZooKeeper's internal cversion.
-    pub(super) creates: u32,
-    pub(super) aversion: i32,
-    /// Current number of children.
-    pub(super) count: u32,
-    /// Totals over all descendants, without the changes that are still deferred: see
-    /// [`super::totals`].
-    pub(super) below: SubtreeTotals,
-    /// Names of the children.
-    pub(super) children: HeapBTree<false>,
-    /// The node's block and its parent's number.
-    pub(super) node: HeapHandle,
-    pub(super) parent: u32,
-}
-
-impl NodeExtra {
-    #[inline]
-    fn read(words: &[u64]) -> NodeExtra {
-        NodeExtra {
-            pzxid: Zxid(words[0]),
-            owner: words[1] as i64,
-            creates: words[2] as u32,
-            aversion: (words[2] >> 32) as i32,
-            count: words[3] as u32,
-            below: SubtreeTotals {
-                nodes: (words[3] >> 32) as u32,
-                weight: (words[6] >> 32) as u32,
-                data_bytes: words[7],
-            },
-            children: HeapBTree {
-                top: HeapHandle::of(words[4]),
-            },
-            node: HeapHandle::of(words[5]),
-            parent: words[6] as u32,
-        }
-    }
-
-    #[inline]
-    fn words(&self) -> [u64; RECORD_WORDS] {
-        [
-            self.pzxid.0,
-            self.owner as u64,
-            u64::from(self.creates) | u64::from(self.aversion as u32) << 32,
-            u64::from(self.count) | u64::from(self.below.nodes) << 32,
-            self.children.top.bits(),
-            self.node.bits(),
-            u64::from(self.parent) | u64::from(self.below.weight) << 32,
-            self.below.data_bytes,
-        ]
-    }
-}
-
-/// The initial contents of a node.
-pub(super) struct NodeInit<'a> {
-    pub(super) head: NodeHeader,
-    pub(super) owner: i64,
-    pub(super) name: &'a str,
-    pub(super) data: Option<&'a [u8]>,
-}
-
 /// A node's current block and the keyed hash of its path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct NodeLocation {
@@ -140,12 +73,11 @@ pub(super) struct NodeLocation {
     pub(super) key: u64,
 }
 
-/// The root of the node storage. A copy taken when a version is published is a snapshot of that
-/// version.
+/// The root of the node storage. [`NodeStore::as_of`] makes a snapshot of it.
 #[derive(Clone, Copy)]
 pub(super) struct NodeStore {
     index: PathIndex,
-    extras: RecordTable,
+    records: RecordTable,
     /// Secret hash key that prevents clients from choosing colliding paths.
     seed: u64,
 }
@@ -154,8 +86,16 @@ impl NodeStore {
     pub(super) fn new(heap: &mut Heap, seed: u64) -> NodeStore {
         NodeStore {
             index: PathIndex::new(heap),
-            extras: RecordTable::new(heap),
+            records: RecordTable::new(),
             seed,
+        }
+    }
+
+    /// Returns the store for a version that is published after `zxid`.
+    pub(super) fn as_of(self, zxid: Zxid) -> NodeStore {
+        NodeStore {
+            records: self.records.as_of(zxid),
+            ..self
         }
     }
 
@@ -170,7 +110,7 @@ impl NodeStore {
 
     /// Returns an exclusive upper bound of all node numbers.
     pub(super) fn numbers(self) -> u32 {
-        self.extras.numbers()
+        self.records.numbers()
     }
 
     /// Prefetches the nodes for up to [`TOGETHER`] keys. Returns for each key the block that it
@@ -183,6 +123,11 @@ impl NodeStore {
     pub(super) fn prefetch_old(&self, mem: HeapRef<'_>, keys: &[u64]) -> [HeapHandle; TOGETHER] {
         self.index.prefetch_copies(mem, keys);
         self.index.prefetch(mem, keys)
+    }
+
+    #[inline]
+    pub(super) fn prefetch_bucket(&self, mem: HeapRef<'_>, key: u64) {
+        self.index.prefetch_bucket(mem, key);
     }
 
     /// Returns whether the tree has too many parents to keep them in the CPU cache.
@@ -211,7 +156,7 @@ impl NodeStore {
             if parents.len() < 2 {
                 return;
             }
-            self.extras.prefetch(mem, &parents);
+            self.prefetch_records(mem, parents.iter().copied());
             nodes.extend(parents.iter().map(|parent| self.numbered(mem, *parent)));
             for node in &nodes {
                 mem.prefetch(*node, 2);
@@ -219,9 +164,12 @@ impl NodeStore {
         }
     }
 
-    /// Prefetches the records of up to [`TOGETHER`] numbered nodes.
-    pub(super) fn prefetch_records(&self, mem: HeapRef<'_>, numbers: &[u32]) {
-        self.extras.prefetch(mem, numbers);
+    /// Prefetches the records of numbered nodes.
+    #[inline]
+    pub(super) fn prefetch_records(&self, mem: HeapRef<'_>, numbers: impl Iterator<Item = u32>) {
+        for number in numbers {
+            mem.records().current(number).prefetch();
+        }
     }
 
     /// Prefetches the records of those `nodes` that have a number.
@@ -231,12 +179,7 @@ impl NodeStore {
             .iter()
             .filter(|node| !node.is_none())
             .map(|node| NodeBlock::at(mem, *node).number());
-        self.prefetch_records(
-            mem,
-            &numbers
-                .filter(|number| *number != NONE)
-                .collect::<SmallVec<u32, TOGETHER>>(),
-        );
+        self.prefetch_records(mem, numbers.filter(|number| *number != NONE));
     }
 
     /// Returns the keyed hash of a path.
@@ -246,31 +189,19 @@ impl NodeStore {
 
     /// Returns the record of a node that has a number.
     #[inline]
-    pub(super) fn record(&self, mem: HeapRef<'_>, number: u32) -> NodeExtra {
-        NodeExtra::read(self.extras.get(mem, number))
-    }
-
-    #[inline]
-    pub(super) fn extra(&self, mem: HeapRef<'_>, number: u32) -> Option<NodeExtra> {
-        if number == NONE {
-            None
-        } else {
-            Some(self.record(mem, number))
-        }
+    pub(super) fn record(&self, mem: HeapRef<'_>, number: u32) -> Record {
+        self.records.get(mem, number)
     }
 
     /// Changes the record of a node that has a number.
     #[inline]
-    pub(super) fn change_extra(
+    pub(super) fn change_record(
         &mut self,
         heap: &mut Heap,
         number: u32,
-        change: impl FnOnce(&mut NodeExtra),
+        change: impl FnOnce(&mut Record),
     ) {
-        let words = self.extras.get_mut(heap, number);
-        let mut extra = NodeExtra::read(words);
-        change(&mut extra);
-        words.copy_from_slice(&extra.words());
+        self.records.change(heap, number, change);
     }
 
     #[inline]
@@ -312,16 +243,16 @@ impl NodeStore {
             path.push('/');
         }
         let above = path.len();
-        let mut names =
-            self.children(mem, parent, None)
-                .into_iter()
-                .flatten()
-                .map(move |(name, _)| {
-                    let name = text::of(name).expect("names are UTF-8");
-                    path.truncate(above);
-                    path.push_str(name);
-                    (name, self.key(&path))
-                });
+        let mut names = self
+            .children(mem, parent, None)
+            .into_iter()
+            .flatten()
+            .map(move |name| {
+                let name = text::of(name).expect("names are UTF-8");
+                path.truncate(above);
+                path.push_str(name);
+                (name, self.key(&path))
+            });
         let parts = std::iter::from_fn(move || {
             let part: SmallVec<(&str, u64), TOGETHER> = names.by_ref().take(TOGETHER).collect();
             self.prefetch(
@@ -368,7 +299,7 @@ impl NodeStore {
     /// Returns the block of the node with this number.
     #[inline]
     pub(super) fn numbered(&self, mem: HeapRef<'_>, number: u32) -> HeapHandle {
-        self.record(mem, number).node
+        self.records.node(mem, number)
     }
 
     #[inline]
@@ -421,17 +352,13 @@ impl NodeStore {
     /// Gives a stored node an assigned `number` that has no node, in place of any that it has.
     pub(super) fn renumber(&mut self, heap: &mut Heap, node: HeapHandle, number: u32) {
         let fields = NodeBlock::at(heap.mem(), node).fields();
-        let plain = NodeExtra {
-            pzxid: fields.czxid,
-            node,
-            parent: fields.parent,
-            ..NodeExtra::default()
-        };
-        let record = self
-            .extra(heap.mem(), fields.number)
-            .inspect(|_| self.extras.remove(heap, fields.number))
-            .unwrap_or(plain);
-        self.change_extra(heap, number, |extra| *extra = record);
+        let mut record = Record::of_leaf(node, fields.parent, fields.czxid);
+        if fields.number != NONE {
+            record = self.record(heap.mem(), fields.number);
+            self.change_record(heap, fields.number, |old| *old = Record::default());
+            heap.free_record(fields.number);
+        }
+        self.change_record(heap, number, |new| *new = record);
         NodeBlock::set_number(heap, node, number);
     }
 
@@ -443,58 +370,28 @@ impl NodeStore {
         }
     }
 
-    /// Adds a stored node to the index.
-    pub(super) fn index(&mut self, heap: &mut Heap, location: NodeLocation) {
-        self.index.insert(heap, location.key, location.handle);
-    }
-
-    /// Adds stored nodes to the index, given their [`super::path_index::entry`]. Sorted entries are
-    /// inserted fastest.
-    pub(super) fn index_entries(&mut self, heap: &mut Heap, entries: &[u64]) {
-        self.index.insert_entries(heap, entries);
-    }
-
     /// Fills the empty index with the sorted [`super::path_index::entry`] of every node.
     pub(super) fn index_all(&mut self, heap: &mut Heap, entries: &[u64]) {
         self.index.fill(heap, entries);
     }
 
-    /// Creates a node. `siblings` is the parent's child list, to which the caller has added the
-    /// name. The caller must also index the node, and add its `totals` to the parent's ancestors.
+    /// Stores and indexes a node. The caller must add it to its parent's children and totals.
     #[inline(always)]
     pub(super) fn create(
         &mut self,
         heap: &mut Heap,
-        init: &NodeInit<'_>,
-        siblings: HeapBTree<false>,
-        totals: SubtreeTotals,
-    ) -> HeapHandle {
-        let &NodeInit {
-            ref head,
-            owner,
-            name,
-            data,
-        } = init;
-        let node = NodeBlock::store(heap, head, name, data);
-        if owner != 0 {
-            let record = NodeExtra {
-                pzxid: head.czxid,
-                owner,
-                node,
-                parent: head.parent,
-                ..NodeExtra::default()
-            };
-            let number = self.extras.insert(heap, record.words());
-            NodeBlock::set_number(heap, node, number);
+        key: u64,
+        fields: &NodeHeader,
+        name: &str,
+        data: Option<&[u8]>,
+    ) -> NodeLocation {
+        let handle = NodeBlock::store(heap, fields, name, data);
+        if fields.owner != 0 {
+            let number = self.add_record(heap, handle, fields);
+            NodeBlock::set_number(heap, handle, number);
         }
-        self.change_extra(heap, head.parent, |extra| {
-            extra.children = siblings;
-            extra.count += 1;
-            extra.pzxid = head.czxid;
-            extra.creates = super::path::next_creates(extra.creates);
-            extra.below = extra.below.plus(totals);
-        });
-        node
+        self.index.insert(heap, key, handle);
+        NodeLocation { handle, key }
     }
 
     /// Stores the whole path in the block of an indexed parent, if that shortens lookups. This
@@ -516,29 +413,21 @@ impl NodeStore {
         if fields.number != NONE {
             return fields.number;
         }
-        let number = self.add_extra(heap, location.handle, &fields);
+        let number = self.add_record(heap, location.handle, &fields);
         self.rewrite(heap, location, &NodeHeader { number, ..fields }, None);
         number
     }
 
     /// Adds a record for a node and returns its number. The caller must store the number in the
     /// node's block.
-    pub(super) fn add_extra(
+    pub(super) fn add_record(
         &mut self,
         heap: &mut Heap,
         node: HeapHandle,
         fields: &NodeHeader,
     ) -> u32 {
-        self.extras.insert(
-            heap,
-            NodeExtra {
-                pzxid: fields.czxid,
-                node,
-                parent: fields.parent,
-                ..NodeExtra::default()
-            }
-            .words(),
-        )
+        let record = Record::of_leaf(node, fields.parent, fields.czxid);
+        self.records.insert(heap, record)
     }
 
     /// Replaces the node's block. If `data` is `None`, the existing data is kept. Otherwise the
@@ -564,7 +453,7 @@ impl NodeStore {
     ) {
         self.index.replace(heap, location.key, location.handle, new);
         if number != NONE {
-            self.change_extra(heap, number, |extra| extra.node = new);
+            self.change_record(heap, number, |record| record.node = new);
         }
         heap.retire(std::mem::replace(&mut location.handle, new));
     }
@@ -590,8 +479,8 @@ impl NodeStore {
         )
     }
 
-    /// Moves the node's block, its record and its entry in the parent's child list out of closed
-    /// chunks. Returns its number.
+    /// Moves the node's block, the log of its children and its entry in the parent's child list out
+    /// of closed chunks. Returns its number.
     fn compact_node(&mut self, heap: &mut Heap, handle: HeapHandle, read_bytes: &mut usize) -> u32 {
         let node = NodeBlock::at(heap.mem(), handle);
         let fields = node.fields();
@@ -611,66 +500,33 @@ impl NodeStore {
                 None,
             );
         }
-        if fields.number != NONE
-            && self
-                .extras
-                .any_block_on_path(heap.mem(), fields.number, |block| heap.is_closed(block))
-        {
-            self.extras.get_mut(heap, fields.number);
+        if fields.number != NONE {
+            self.compact_children(heap, fields.number, None);
         }
-        let mut siblings = self.record(heap.mem(), fields.parent).children;
-        if fields.number != ROOT
-            && siblings.any_block_on_path(heap.mem(), &name, |block| heap.is_closed(block))
-        {
-            siblings.make_path_mut(heap, &name);
-            self.change_extra(heap, fields.parent, |extra| extra.children = siblings);
+        if fields.number != ROOT {
+            self.compact_children(heap, fields.parent, Some(&name));
         }
         fields.number
     }
 
-    /// Unlinks children from their parent; this is fastest in name order. `gone` totals the
-    /// children and their descendants, and `zxid` is that of the deletion. The caller must subtract
-    /// `gone` from the parent's ancestors.
-    pub(super) fn unlink_children<'n>(
-        &mut self,
-        heap: &mut Heap,
-        (parent, record): (u32, &NodeExtra),
-        names: impl ExactSizeIterator<Item = &'n str>,
-        gone: SubtreeTotals,
-        zxid: Zxid,
-    ) {
-        let NodeExtra {
-            mut children,
-            count,
-            ..
-        } = *record;
-        let count = count - names.len() as u32;
-        if count == 0 {
-            children.clear(heap);
-        } else {
-            children.remove(heap, names);
+    fn compact_children(&mut self, heap: &mut Heap, parent: u32, name: Option<&[u8]>) {
+        let children = self.record(heap.mem(), parent).children;
+        if let Some(moved) = children.compact(heap, name) {
+            self.change_record(heap, parent, |record| record.children = moved);
         }
-        self.change_extra(heap, parent, |extra| {
-            extra.below = extra.below.plus(gone.negated());
-            extra.children = children;
-            extra.count = count;
-            extra.pzxid = extra.pzxid.max(zxid);
-        });
     }
 
     /// Removes a node whose descendants have all been removed. The caller then unlinks it from its
-    /// parent or removes the parent too.
+    /// parent or removes the parent too, and frees its number if it has one.
     #[inline]
-    pub(super) fn remove(
-        &mut self,
-        heap: &mut Heap,
-        location: NodeLocation,
-        extra: Option<&NodeExtra>,
-    ) {
-        if let Some(&NodeExtra { mut children, .. }) = extra {
-            children.clear(heap);
-            self.extras
-                .remove(heap, NodeBlock::at(heap.mem(), location.handle).number());
+    pub(super) fn remove(&mut self, heap: &mut Heap, location: NodeLocation, number: u32) {
+        if number != NONE {
+            self.record(heap.mem(), number).children.clear(heap);
+            // Deferred totals still need the parent.
+            self.change_record(heap, number, |record| {
+                record.node = HeapHandle::NONE;
+                record.children = Default::default();
+            });
         }
         self.index.remove(heap, location.key, location.handle);
         heap.retire(location.handle);
@@ -682,12 +538,9 @@ impl NodeStore {
         mem: HeapRef<'a>,
         number: u32,
         after: Option<&str>,
-    ) -> Option<BTreeIter<'a, false>> {
-        let children = self.extra(mem, number)?.children;
-        Some(after.map_or_else(
-            || children.iter(mem),
-            |name| children.iter_after(mem, name.as_bytes()),
-        ))
+    ) -> Option<KeysWithChanges<'a>> {
+        let children = (number != NONE).then(|| self.record(mem, number).children)?;
+        (children.stat().count > 0).then(|| children.names(mem, after))
     }
 
     /// Returns the nodes of the small part of the tree at `at`, and the start of the next part or

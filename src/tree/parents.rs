@@ -5,8 +5,8 @@
 //! returns to both when it is closed, at the latest when the state is settled.
 
 use super::TreeState;
-use super::nodes::NodeExtra;
 use super::path::HashedPath;
+use super::records::Record;
 
 /// Few enough that a parent is still in the first-level cache when it is closed.
 const SLOTS: usize = 16;
@@ -30,15 +30,15 @@ impl OpenParents {
 impl TreeState {
     /// Call before the record of the parent at `path` gains or loses a child.
     #[inline(always)]
-    pub(super) fn open_parent(&mut self, number: u32, record: &NodeExtra, path: HashedPath<'_>) {
+    pub(super) fn open_parent(&mut self, number: u32, record: &Record, path: HashedPath<'_>) {
         let slot = number as usize % SLOTS;
         match self.parents.number_in(slot) {
             Some(open) if open == number => return,
             Some(_) => self.close_slot(slot),
             None => {}
         }
-        self.parent_numbers.insert(path, number);
-        self.remove_stat(record.node, Some(record), path.hash);
+        self.parent_numbers.remember(path, number);
+        self.remove_stat(record.node, record.children.stat(), path.hash);
         self.parents.used |= 1 << slot;
         self.parents.slots[slot] = (number, path.hash);
     }
@@ -60,7 +60,7 @@ impl TreeState {
     fn close_slot(&mut self, slot: usize) {
         let (number, path_hash) = self.parents.slots[slot];
         self.parents.used &= !(1 << slot);
-        let record = self.root.nodes.record(self.heap.mem(), number);
-        self.add_stat(record.node, Some(&record), path_hash);
+        let record = self.record(number);
+        self.add_stat(record.node, record.children.stat(), path_hash);
     }
 }

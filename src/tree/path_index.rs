@@ -10,7 +10,7 @@
 //! ```
 //! The index stores no paths: the caller compares them and must not insert duplicates.
 
-use super::heap::{Bucket, Heap, HeapHandle, HeapRef, SLOTS};
+use super::heap::{BUCKET_SLOTS as SLOTS, Bucket, Heap, HeapHandle, HeapRef};
 use smallvec::SmallVec;
 
 /// The mean number of entries per bucket. Buckets that are about to split have up to twice as many.
@@ -49,7 +49,7 @@ pub(super) fn entry(hash: u64, node: HeapHandle) -> u64 {
 
 /// Returns whether the entry may be that of the node with this hash.
 #[inline]
-pub(super) fn has_hash(entry: u64, hash: u64) -> bool {
+fn has_hash(entry: u64, hash: u64) -> bool {
     (entry ^ hash) >> HeapHandle::BITS == 0
 }
 
@@ -274,11 +274,17 @@ impl PathIndex {
         nodes
     }
 
+    /// Prefetches the bucket for `hash`.
+    #[inline]
+    pub(super) fn prefetch_bucket(&self, mem: HeapRef<'_>, hash: u64) {
+        self.bucket(mem, hash).prefetch();
+    }
+
     /// Call before [`PathIndex::prefetch`] in an old version. Its buckets are then mostly copies,
     /// each of which would be a cache miss of its own.
     pub(super) fn prefetch_copies(&self, mem: HeapRef<'_>, hashes: &[u64]) {
         for hash in hashes {
-            self.bucket(mem, *hash).prefetch();
+            self.prefetch_bucket(mem, *hash);
         }
         for hash in hashes {
             mem.buckets()
@@ -358,25 +364,6 @@ impl PathIndex {
         self.len += 1;
         if self.is_overloaded() {
             self.split(heap);
-        }
-    }
-
-    /// Inserts each [`entry`]. An entry holds all the hash bits that select its bucket.
-    pub(super) fn insert_entries(&mut self, heap: &mut Heap, entries: &[u64]) {
-        // Sorted entries would pile up in the first buckets of a table that is still small.
-        self.len += entries.len() as u64;
-        while self.is_overloaded() {
-            self.split(heap);
-        }
-        self.len -= entries.len() as u64;
-
-        for group in entries.chunks(TOGETHER) {
-            if group.len() > 1 {
-                self.prefetch(heap.mem(), group);
-            }
-            for entry in group {
-                self.insert(heap, *entry, node(*entry));
-            }
         }
     }
 

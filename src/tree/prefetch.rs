@@ -3,16 +3,20 @@
 //! A large tree does not fit in the CPU caches, so an isolated lookup spends most of its time
 //! waiting for memory. Prefetching is only a hint and never affects results.
 
-use super::block::NONE;
-use super::ordered::HeapBTree;
+use super::heap::HeapHandle;
 use super::path_index::{NODE_LINES, TOGETHER};
 use super::{ChangePath, TreeState, TreeView, path};
 use falconer_wire::request::scan::NodeWrite;
 use falconer_wire::txn::ArchivedChange;
+use smallvec::SmallVec;
 use std::ops::Range;
 
 /// Trees with fewer nodes fit in a core's caches and are not prefetched.
 const NODES_MIN: usize = 2000;
+
+/// The changes that are prefetched as a group. Even a prefetch waits for a TLB miss, and only
+/// prefetches that follow each other closely wait together.
+const GROUP_CHANGES: usize = 2 * TOGETHER;
 
 /// Collects paths that are about to be looked up and prefetches them in groups. Dropping it
 /// prefetches the last group.
@@ -150,9 +154,9 @@ impl Drop for PathPrefetcher<'_> {
 pub struct TxnPrefetcher<'t, I: Iterator> {
     /// The changes of each transaction that has not been prefetched yet.
     upcoming: std::iter::Peekable<I>,
-    paths: [ChangePath<'t>; TOGETHER],
+    paths: Vec<ChangePath<'t>>,
     /// The number of paths of each transaction in the group.
-    counts: [u8; TOGETHER],
+    counts: [u8; GROUP_CHANGES],
     /// The transactions of the group that are not applied yet.
     unapplied: Range<usize>,
     /// The position of the next path.
@@ -163,8 +167,8 @@ impl<'t, I: Iterator<Item = &'t [ArchivedChange<'t>]>> TxnPrefetcher<'t, I> {
     pub fn new(txns: I) -> Self {
         TxnPrefetcher {
             upcoming: txns.peekable(),
-            paths: [ChangePath::EMPTY; TOGETHER],
-            counts: [0; TOGETHER],
+            paths: Vec::new(),
+            counts: [0; GROUP_CHANGES],
             unapplied: 0..0,
             next: 0,
         }
@@ -184,16 +188,13 @@ impl<'t, I: Iterator<Item = &'t [ArchivedChange<'t>]>> TxnPrefetcher<'t, I> {
     }
 
     fn prepare_group(&mut self, state: &TreeState) {
-        let mut len = 0;
+        self.paths.clear();
         let mut txns = 0;
-        while let Some(changes) = self
-            .upcoming
-            .next_if(|changes| len + changes.len() <= TOGETHER && txns < TOGETHER)
-        {
-            for change in changes {
-                self.paths[len] = ChangePath::of(state, change);
-                len += 1;
-            }
+        while let Some(changes) = self.upcoming.next_if(|changes| {
+            self.paths.len() + changes.len() <= GROUP_CHANGES && txns < GROUP_CHANGES
+        }) {
+            let paths = changes.iter().map(|change| ChangePath::of(state, change));
+            self.paths.extend(paths);
             self.counts[txns] = changes.len() as u8;
             txns += 1;
         }
@@ -202,7 +203,7 @@ impl<'t, I: Iterator<Item = &'t [ArchivedChange<'t>]>> TxnPrefetcher<'t, I> {
         }
         self.unapplied = 0..txns;
         self.next = 0;
-        state.prefetch_changes(&self.paths[..len]);
+        state.prefetch_changes(&self.paths);
     }
 }
 
@@ -210,44 +211,57 @@ impl TreeState {
     /// Call before each change of a multi. A [`TxnPrefetcher`] covers only short ones.
     #[inline]
     pub(super) fn prefetch_in_multi(&self, paths: &[ChangePath<'_>], index: usize) {
-        if paths.len() > TOGETHER && index.is_multiple_of(TOGETHER) {
-            self.prefetch_changes(&paths[index..paths.len().min(index + TOGETHER)]);
+        if paths.len() > GROUP_CHANGES && index.is_multiple_of(GROUP_CHANGES) {
+            self.prefetch_changes(&paths[index..paths.len().min(index + GROUP_CHANGES)]);
         }
     }
 
-    /// Prefetches the nodes of up to [`TOGETHER`] changes. For creates and deletes, also prefetches
-    /// the parents and their child lists.
+    /// Prefetches the nodes of a group of changes. For creates and deletes, also prefetches the
+    /// parents and their child lists. Each stage finds the addresses for the next.
     fn prefetch_changes(&self, paths: &[ChangePath<'_>]) {
         if paths.len() < 2 || self.node_count() < NODES_MIN {
             return;
         }
         let nodes = &self.root.nodes;
         let mem = self.heap.mem();
-        let mut keys = [0; TOGETHER];
-        let mut numbers = [NONE; TOGETHER];
-        let mut searches = [(HeapBTree::default(), &[][..]); TOGETHER];
-        let mut parents = 0;
-        let mut last_parent = 0;
-        for (path, key) in paths.iter().zip(&mut keys) {
-            *key = path.key;
-            if path.has_parent()
-                && std::mem::replace(&mut last_parent, path.parent.hash) != path.parent.hash
-            {
-                numbers[parents] = self.parent_numbers.guess(path.parent);
-                searches[parents].1 = path.name().as_bytes();
-                parents += 1;
-            }
+
+        let mut with_parent = SmallVec::<&ChangePath<'_>, GROUP_CHANGES>::new();
+        with_parent.extend(paths.iter().filter(|path| path.has_parent()));
+        with_parent.dedup_by_key(|path| path.parent.hash);
+        for path in &with_parent {
+            self.parent_numbers.prefetch(path.parent);
         }
-        nodes.prefetch_records(mem, &numbers[..parents]);
-        nodes.prefetch_lineages(mem, &nodes.prefetch(mem, &keys[..paths.len()]));
-        let mut lists = 0;
-        for (at, number) in numbers[..parents].iter().enumerate() {
-            let record = nodes.record(mem, *number);
+        for path in paths {
+            nodes.prefetch_bucket(mem, path.key);
+        }
+
+        let mut parents = SmallVec::<(u32, &str), GROUP_CHANGES>::new();
+        parents.extend(with_parent.iter().filter_map(|path| {
+            let number = self.parent_numbers.guess(path.parent)?;
+            Some((number, path.name()))
+        }));
+        nodes.prefetch_records(mem, parents.iter().map(|(number, _)| *number));
+
+        // Only the block of a node leads to its parent, unless the change creates or deletes it.
+        let mut updated = SmallVec::<HeapHandle, GROUP_CHANGES>::new();
+        for group in paths.chunks(TOGETHER) {
+            let keys: SmallVec<u64, TOGETHER> = group.iter().map(|path| path.key).collect();
+            let found = group.iter().zip(nodes.prefetch(mem, &keys));
+            updated.extend(
+                found
+                    .filter(|(path, _)| !path.has_parent())
+                    .map(|(_, node)| node),
+            );
+        }
+
+        for (number, name) in parents {
+            let record = self.record(number);
             mem.prefetch(record.node, NODE_LINES);
-            searches[lists] = (record.children, searches[at].1);
-            lists += usize::from(record.count > 0);
+            record.children.prefetch_for(mem, name);
         }
-        HeapBTree::prefetch(mem, &mut searches[..lists]);
+        for group in updated.chunks(TOGETHER) {
+            nodes.prefetch_lineages(mem, group);
+        }
     }
 }
 

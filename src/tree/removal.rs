@@ -7,7 +7,8 @@
 
 use super::apply::{ChangeKind, NodeChange, TxnApplier};
 use super::block::NONE;
-use super::nodes::{NodeExtra, NodeLocation, ROOT};
+use super::children::ChildStat;
+use super::nodes::{NodeLocation, ROOT};
 use super::owner::NodeOwner;
 use super::path::{self, HashedPath};
 use super::path_index::TOGETHER;
@@ -61,20 +62,20 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     /// Removes a node without children.
     pub(super) fn node(&mut self, path: &ChangePath<'t>) -> ApplyResult<()> {
         let (location, parent) = self.find(path)?;
-        let extra = self.step.state.node(location.handle).extra();
-        if extra.is_some_and(|extra| extra.count > 0) {
+        let children = self.step.state.node(location.handle).child_stat();
+        if children.count > 0 {
             return Err(HAS_CHILDREN);
         }
         let gone = self.remove_found(
             path.node.hash,
             Cow::Borrowed(path.node.path),
             location,
-            extra.as_ref(),
+            children,
         );
         self.step.state.unlink(
             parent,
             path.parent,
-            std::iter::once(path.name()),
+            std::iter::once(path.node.path),
             gone,
             self.step.zxid,
         );
@@ -209,13 +210,8 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
 
     /// Removes a node that has no children left, without unlinking it from its parent.
     fn remove_node(&mut self, path: String, location: NodeLocation) -> SubtreeTotals {
-        let extra = self.step.state.node(location.handle).extra();
-        self.remove_found(
-            path::hash(&path),
-            Cow::Owned(path),
-            location,
-            extra.as_ref(),
-        )
+        let children = self.step.state.node(location.handle).child_stat();
+        self.remove_found(path::hash(&path), Cow::Owned(path), location, children)
     }
 
     #[inline(always)]
@@ -224,7 +220,7 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         hash: u64,
         path: Cow<'t, str>,
         location: NodeLocation,
-        extra: Option<&NodeExtra>,
+        children: ChildStat,
     ) -> SubtreeTotals {
         let state = &mut *self.step.state;
         let hashed = HashedPath { path: &path, hash };
@@ -233,7 +229,8 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         let parent_acl = node.parent().acl_id();
         let number = node.node().number();
         let gone = SubtreeTotals::of_node(&path, node.data_bytes());
-        if let Some(NodeOwner::Session(session)) = extra.map(|extra| NodeOwner::of(extra.owner)) {
+        let owner = NodeOwner::of(node.owner());
+        if let NodeOwner::Session(session) = owner {
             state.view.root.ephemeral_count -= 1;
             if !self.ends_session {
                 self.owned.push(OwnedEphemeral {
@@ -243,15 +240,19 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
                 });
             }
         } else if number != NONE {
-            state.release_totals_of(number);
             state.close_parent(number);
             state.view.root.child_sets.remove(&mut state.heap, number);
         }
-        state.remove_stat(location.handle, extra, hash);
+        state.remove_stat(location.handle, children, hash);
         state.undigest_data(location, hashed);
         let (heap, root) = state.parts();
-        root.nodes.remove(heap, location, extra);
+        root.nodes.remove(heap, location, number);
         root.data_bytes -= path.len() as u64 + gone.data_bytes;
+        if owner.is_session() {
+            heap.free_record(number);
+        } else if number != NONE {
+            state.release_number(number);
+        }
         state.acls.drop_ref(acl);
         state.view.quotas.node_deleted(&path);
         state.count_later(&mut self.uncounted, &path, -1, -(gone.data_bytes as i64));
@@ -277,15 +278,10 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
             state, out, zxid, ..
         } = self.step;
         let siblings = &out.changes[out.changes.len() - siblings..];
-        let name_at = if parent == ROOT {
-            1
-        } else {
-            above.path.len() + 1
-        };
         state.unlink(
             parent,
             above,
-            siblings.iter().map(|sibling| &sibling.path[name_at..]),
+            siblings.iter().map(|sibling| &*sibling.path),
             gone,
             *zxid,
         );
@@ -305,22 +301,26 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
 }
 
 impl TreeState {
+    /// Takes the deleted nodes at `paths` out of the children and the totals of `parent`.
     #[inline]
     fn unlink<'n>(
         &mut self,
         parent: u32,
-        path: HashedPath<'_>,
-        names: impl ExactSizeIterator<Item = &'n str>,
+        above: HashedPath<'_>,
+        paths: impl ExactSizeIterator<Item = &'n str> + Clone,
         gone: SubtreeTotals,
         zxid: Zxid,
     ) {
-        let record = self.root.nodes.record(self.heap.mem(), parent);
-        self.open_parent(parent, &record, path);
-        let (heap, root) = self.parts();
-        root.nodes
-            .unlink_children(heap, (parent, &record), names, gone, zxid);
-        if parent != ROOT {
-            self.add_to_totals(record.parent, gone.negated(), path.path);
-        }
+        let record = self.record(parent);
+        self.open_parent(parent, &record, above);
+
+        let name_at = if parent == ROOT {
+            1
+        } else {
+            above.path.len() + 1
+        };
+        let first = paths.clone().next().expect("a node was deleted");
+        self.remove_children((parent, record), paths.map(|path| &path[name_at..]), zxid);
+        self.add_to_totals(parent, gone.negated(), first);
     }
 }

@@ -3,13 +3,16 @@
 
 use super::block::NONE;
 use super::heap::HeapHandle;
-use super::nodes::NodeExtra;
+use super::nodes::ROOT;
 use super::path::{self, HashedPath};
+use super::records::Record;
 use super::{NodeRef, TreeState, TreeView};
+use falconer_wire::prefetch;
 use falconer_wire::txn::ArchivedChange;
 
-/// 32 KiB.
-const PARENT_SLOTS: usize = 8192;
+/// 256 KiB. Unit tests must fill their sets.
+const PARENT_SETS: usize = if cfg!(test) { 2 } else { 8192 };
+const PARENTS_PER_SET: usize = 4;
 
 /// The path of a change, and what is known about it.
 #[derive(Clone, Copy)]
@@ -87,25 +90,44 @@ impl<'t> ChangePath<'t> {
     }
 }
 
-/// A direct-mapped cache from the path hashes of recent parents to their numbers, which saves the
-/// descent through the path index. An entry is only a guess: some number that has been assigned.
-pub(super) struct ParentNumbers(Box<[u32]>);
+/// A set-associative cache from the path hashes of recent parents to their numbers, which saves a
+/// lookup in the path index. An entry is only a guess: some number that has been assigned.
+pub(super) struct ParentNumbers(Box<[ParentSet]>);
+
+/// The newest entry is the first. Each has the high half of a hash, and a number as its low half.
+type ParentSet = [u64; PARENTS_PER_SET];
 
 impl Default for ParentNumbers {
     fn default() -> ParentNumbers {
-        ParentNumbers(vec![super::nodes::ROOT; PARENT_SLOTS].into())
+        ParentNumbers(vec![[u64::from(ROOT); PARENTS_PER_SET]; PARENT_SETS].into())
     }
 }
 
 impl ParentNumbers {
     #[inline]
-    pub(super) fn guess(&self, parent: HashedPath<'_>) -> u32 {
-        self.0[parent.hash as usize % PARENT_SLOTS]
+    fn set(&self, parent: HashedPath<'_>) -> &ParentSet {
+        &self.0[parent.hash as usize % PARENT_SETS]
     }
 
     #[inline]
-    pub(super) fn insert(&mut self, parent: HashedPath<'_>, number: u32) {
-        self.0[parent.hash as usize % PARENT_SLOTS] = number;
+    pub(super) fn prefetch(&self, parent: HashedPath<'_>) {
+        prefetch::value(self.set(parent));
+    }
+
+    #[inline]
+    pub(super) fn guess(&self, parent: HashedPath<'_>) -> Option<u32> {
+        let mut entries = self.set(parent).iter();
+        let entry = entries.find(|entry| (**entry ^ parent.hash) >> u32::BITS == 0)?;
+        Some(*entry as u32)
+    }
+
+    #[inline]
+    pub(super) fn remember(&mut self, parent: HashedPath<'_>, number: u32) {
+        if self.guess(parent) != Some(number) {
+            let set = &mut self.0[parent.hash as usize % PARENT_SETS];
+            set.rotate_right(1);
+            set[0] = parent.hash >> u32::BITS << u32::BITS | u64::from(number);
+        }
     }
 }
 
@@ -117,17 +139,16 @@ impl TreeState {
         Some(self.node(path.handle))
     }
 
-    /// Returns the number and the record of the node at this path, if it has recently been a
-    /// parent.
+    /// Returns the number and the record of the node's parent, if the guess is right.
     #[inline(always)]
-    pub(super) fn recent_parent(&self, parent: HashedPath<'_>) -> Option<(u32, NodeExtra)> {
-        let number = self.parent_numbers.guess(parent);
-        let nodes = &self.root.nodes;
-        let mem = self.heap.mem();
-        let record = nodes.record(mem, number);
-        // A free record has no creates. Nor has a new node with a reused number, which a log replay
-        // may not have indexed yet.
-        (record.creates > 0 && nodes.is_at(mem, record.node, parent.path))
-            .then_some((number, record))
+    pub(super) fn guessed_parent(&self, path: &ChangePath<'_>) -> Option<(u32, Record)> {
+        let number = self.parent_numbers.guess(path.parent)?;
+        let record = self.record(number);
+        let is_parent = !record.node.is_none()
+            && self
+                .root
+                .nodes
+                .is_at(self.heap.mem(), record.node, path.parent.path);
+        is_parent.then_some((number, record))
     }
 }

@@ -46,7 +46,7 @@ impl TreeScrub {
         }
         self.digest = self
             .digest
-            .wrapping_add(node.stat_item(path, node.extra().as_ref()))
+            .wrapping_add(node.stat_item(path))
             .wrapping_add(node.data_item(path));
         self.nodes += 1;
         Ok(())
@@ -186,13 +186,8 @@ mod tests {
     fn a_flipped_bit_of_a_child_list_is_found() {
         for (bit, damage) in [(1, TreeDamage::Index), (0x80, TreeDamage::ChildList)] {
             let mut state = tree();
-            let list = state
-                .find("/a/b/c/d")
-                .unwrap()
-                .extra()
-                .unwrap()
-                .children
-                .top;
+            let parent = state.find("/a/b/c/d").unwrap().number().unwrap();
+            let list = state.record(parent).children.stored().object;
             let bytes = super::super::heap::bytes_mut(state.heap.words_mut(list));
             let at = bytes.windows(4).position(|name| name == b"leaf").unwrap();
             bytes[at] ^= bit;

@@ -119,6 +119,7 @@ fn a_reused_number_inherits_neither_totals_nor_children() {
     for path in ["/a/b/c/d", "/a/b/c", "/a/b"] {
         apply(&mut state, OwnedChange::Delete { path: path.into() });
     }
+    state.write_totals();
     for path in ["/x/y/z", "/a/b/c/d"] {
         create(&mut state, path);
     }

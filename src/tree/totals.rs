@@ -5,22 +5,22 @@
 //! before they reach the records. A view carries the changes that its records lack, and sums them
 //! for each ancestor on first use, so the totals that it returns are always exact.
 
-use super::nodes::{NodeExtra, ROOT};
+use super::records::Record;
 use super::{TreeState, TreeView, path};
 use crate::id_map::IdMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// Bounds on what is deferred, which limit the time to write it or to sum it: changes, versions,
-/// and the path bytes of distinct nodes.
+/// and the ancestors of all changes.
 const CHANGES_MAX: usize = 4096;
 const VERSIONS_MAX: usize = 128;
-const PATH_BYTES_MAX: usize = 64 << 10;
-/// A node with a longer path always counts as distinct, because the test for that is inexact.
-const SHORT_PATH_BYTES_MAX: usize = 256;
+const ANCESTORS_MAX: usize = 8 * CHANGES_MAX;
+/// The records that are prefetched at once.
+const ADDED_TOGETHER: usize = 64;
 
 /// Totals over a set of nodes, or a difference between two. All arithmetic wraps.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct SubtreeTotals {
     pub nodes: u32,
     /// See [`path::weight`].
@@ -29,6 +29,7 @@ pub(super) struct SubtreeTotals {
 }
 
 impl SubtreeTotals {
+    #[inline]
     pub(super) fn of_node(path: &str, data_bytes: usize) -> SubtreeTotals {
         SubtreeTotals {
             nodes: 1,
@@ -54,8 +55,14 @@ impl SubtreeTotals {
     }
 }
 
-/// A node number, and what to add to the totals of that node and all its ancestors.
-type TotalsChange = (u32, SubtreeTotals);
+/// What to add to the totals of a node and of all its ancestors.
+#[derive(Clone, Copy)]
+struct TotalsChange {
+    number: u32,
+    /// The number of the node's ancestors.
+    depth: u32,
+    totals: SubtreeTotals,
+}
 
 /// The changes that one version has deferred.
 struct VersionChanges {
@@ -77,65 +84,58 @@ pub(super) struct DeferredTotals {
 /// The writer's account of the deferred changes.
 #[derive(Default)]
 pub(super) struct TotalsWriter {
-    /// The low bits of the numbers that have changes, as a bit set.
-    numbers: [[u64; 2]; 32],
     changes: usize,
     versions: usize,
-    path_bytes: usize,
+    ancestors: usize,
+    /// The numbers of deleted parents. Changes may still pass through their records.
+    released: Vec<u32>,
     /// A reader has summed the changes. They are then written with the next version, so that
     /// readers do not sum them repeatedly.
     is_read: Arc<AtomicBool>,
 }
 
-impl TotalsWriter {
-    #[inline]
-    fn bit_of(&mut self, number: u32) -> (&mut u64, u64) {
-        (
-            &mut self.numbers.as_flattened_mut()[(number / u64::BITS) as usize % 64],
-            1 << (number % u64::BITS),
-        )
-    }
-}
-
 impl DeferredTotals {
-    /// Returns one change for each number that has any.
-    fn merged(&self) -> Vec<TotalsChange> {
-        let versions = std::iter::successors(self.published.as_deref(), |version| {
-            version.earlier.as_deref()
-        });
-        let mut sums = IdMap::<u32, SubtreeTotals>::default();
-        for (number, change) in versions
-            .flat_map(|version| &version.changes)
-            .chain(&self.unpublished)
-        {
-            let sum = sums.entry(*number).or_default();
-            *sum = sum.plus(*change);
+    /// Passes the changes up the tree one level at a time, merging those that meet. `add` gets each
+    /// node once, in groups that are worth prefetching, and replaces its number with its parent's.
+    fn propagate(&self, mut add: impl FnMut(&mut [(u32, SubtreeTotals)])) {
+        let mut changes = self.unpublished.clone();
+        let mut earlier = self.published.as_deref();
+        while let Some(version) = earlier {
+            changes.extend_from_slice(&version.changes);
+            earlier = version.earlier.as_deref();
         }
-        sums.into_iter().collect()
-    }
-}
+        changes.sort_unstable_by_key(|change| change.depth);
 
-/// Passes the changes up the tree one level at a time, merging those that meet. `add` returns the
-/// parent of the node that it is given.
-fn propagate(mut changes: Vec<TotalsChange>, mut add: impl FnMut(u32, SubtreeTotals) -> u32) {
-    while !changes.is_empty() {
-        changes.sort_unstable_by_key(|(number, _)| *number);
-        changes.dedup_by(|next, kept| {
-            if next.0 == kept.0 {
-                kept.1 = kept.1.plus(next.1);
+        let deepest = changes.last().map_or(0, |change| change.depth);
+        let mut level = Vec::new();
+        for depth in (0..=deepest).rev() {
+            while let Some(change) = changes.pop_if(|change| change.depth == depth) {
+                level.push((change.number, change.totals));
             }
-            next.0 == kept.0
-        });
-        changes.retain_mut(|(number, change)| {
-            std::mem::replace(number, add(*number, *change)) != ROOT
-        });
+
+            let mut sums = IdMap::<u32, SubtreeTotals>::default();
+            sums.reserve(level.len());
+            for (number, totals) in level.drain(..) {
+                let sum = sums.entry(number).or_default();
+                *sum = sum.plus(totals);
+            }
+
+            // Creates and deletes often cancel.
+            level.extend(
+                sums.into_iter()
+                    .filter(|(_, sum)| *sum != SubtreeTotals::default()),
+            );
+            for group in level.chunks_mut(ADDED_TOGETHER) {
+                add(group);
+            }
+        }
     }
 }
 
 impl TreeView {
     /// Returns the totals over the descendants of the node with this number and record.
-    pub(super) fn totals_below(&self, number: u32, record: &NodeExtra) -> SubtreeTotals {
-        if record.count == 0 {
+    pub(super) fn totals_below(&self, number: u32, record: &Record) -> SubtreeTotals {
+        if record.children.stat().count == 0 {
             return SubtreeTotals::default();
         }
         let deferred = self
@@ -151,46 +151,52 @@ impl TreeView {
         if let Some(version) = &self.totals.published {
             version.is_read.store(true, Ordering::Relaxed);
         }
-        let mut sums = IdMap::<u32, SubtreeTotals>::default();
-        propagate(self.totals.merged(), |number, change| {
-            let sum = sums.entry(number).or_default();
-            *sum = sum.plus(change);
-            self.root.nodes.record(self.reader.mem(), number).parent
+        let mut sums = IdMap::default();
+        self.totals.propagate(|group| {
+            let numbers = group.iter().map(|(number, _)| *number);
+            self.root.nodes.prefetch_records(self.reader.mem(), numbers);
+            for (number, sum) in group {
+                sums.insert(*number, *sum);
+                *number = self.record(*number).parent;
+            }
         });
         sums
     }
 }
 
 impl TreeState {
-    /// Adds `change`, which happened at `path`, to the totals of its ancestor `number` and of all
-    /// further ancestors.
+    /// Adds `totals` to those of all ancestors of the node at `path`. `parent` is the number of the
+    /// nearest.
     #[inline]
-    pub(super) fn add_to_totals(&mut self, number: u32, change: SubtreeTotals, path: &str) {
+    pub(super) fn add_to_totals(&mut self, parent: u32, totals: SubtreeTotals, path: &str) {
         let writer = &mut self.totals_writer;
         let deferred = &mut self.view.totals;
-        let (word, bit) = writer.bit_of(number);
-        let is_first = std::mem::replace(word, *word | bit) & bit == 0;
-        writer.path_bytes += if is_first || path.len() > SHORT_PATH_BYTES_MAX {
-            path.len()
-        } else {
-            0
-        };
         deferred.by_ancestor.take();
-        match deferred.unpublished.last_mut() {
-            Some((last, sum)) if *last == number => *sum = sum.plus(change),
-            _ => deferred.unpublished.push((number, change)),
-        }
-        if writer.changes + deferred.unpublished.len() >= CHANGES_MAX
-            || writer.path_bytes >= PATH_BYTES_MAX
+
+        if let Some(last) = deferred.unpublished.last_mut()
+            && last.number == parent
         {
+            last.totals = last.totals.plus(totals);
+            return;
+        }
+
+        let depth = path::levels(path) - 1;
+        deferred.unpublished.push(TotalsChange {
+            number: parent,
+            depth: depth as u32,
+            totals,
+        });
+        writer.changes += 1;
+        writer.ancestors += depth;
+        if writer.changes >= CHANGES_MAX || writer.ancestors >= ANCESTORS_MAX {
             self.write_totals();
         }
     }
 
-    /// Call before a numbered node is removed, because its number may be reused.
-    pub(super) fn release_totals_of(&mut self, number: u32) {
-        let (word, bit) = self.totals_writer.bit_of(number);
-        if *word & bit != 0 {
+    /// Frees the number of a deleted parent, once no deferred change can refer to it.
+    pub(super) fn release_number(&mut self, number: u32) {
+        self.totals_writer.released.push(number);
+        if self.totals_writer.released.len() >= CHANGES_MAX {
             self.write_totals();
         }
     }
@@ -203,22 +209,27 @@ impl TreeState {
             heap,
             ..
         } = self;
-        propagate(view.totals.merged(), |number, change| {
-            let mut parent = ROOT;
-            view.root.nodes.change_extra(heap, number, |record| {
-                record.below = record.below.plus(change);
-                parent = record.parent;
-            });
-            parent
+        let nodes = &mut view.root.nodes;
+        view.totals.propagate(|group| {
+            nodes.prefetch_records(heap.mem(), group.iter().map(|(number, _)| *number));
+            for (number, sum) in group {
+                nodes.change_record(heap, *number, |record| {
+                    record.below = record.below.plus(*sum);
+                    *number = record.parent;
+                });
+            }
         });
-        writer.numbers = Default::default();
-        writer.changes = Default::default();
-        writer.versions = Default::default();
-        writer.path_bytes = Default::default();
+
+        for number in writer.released.drain(..) {
+            heap.free_record(number);
+        }
+        writer.changes = 0;
+        writer.versions = 0;
+        writer.ancestors = 0;
         writer.is_read.store(false, Ordering::Relaxed);
         view.totals.unpublished.clear();
-        view.totals.published = Default::default();
-        view.totals.by_ancestor = Default::default();
+        view.totals.published = None;
+        view.totals.by_ancestor.take();
     }
 
     /// Returns the deferred changes for the version that is about to be published.
@@ -228,23 +239,17 @@ impl TreeState {
         if writer.versions >= VERSIONS_MAX || writer.is_read.load(Ordering::Relaxed) {
             self.write_totals();
         }
-        let writer = &mut self.totals_writer;
-        let DeferredTotals {
-            published,
-            unpublished,
-            ..
-        } = &mut self.view.totals;
-        if !unpublished.is_empty() {
-            writer.changes += unpublished.len();
-            let changes = unpublished.drain(..).collect();
-            *published = Some(Arc::new(VersionChanges {
-                changes,
-                earlier: published.take(),
-                is_read: writer.is_read.clone(),
+
+        let deferred = &mut self.view.totals;
+        if !deferred.unpublished.is_empty() {
+            deferred.published = Some(Arc::new(VersionChanges {
+                changes: deferred.unpublished.drain(..).collect(),
+                earlier: deferred.published.take(),
+                is_read: self.totals_writer.is_read.clone(),
             }));
         }
         DeferredTotals {
-            published: published.clone(),
+            published: deferred.published.clone(),
             ..DeferredTotals::default()
         }
     }

@@ -3,11 +3,13 @@
 
 use super::acl::AclLists;
 use super::block::{NONE, NodeBlock};
+use super::children::ChildStat;
 use super::heap::{HeapHandle, HeapReader};
-use super::nodes::{NodeExtra, NodeStore};
+use super::nodes::NodeStore;
 use super::owner::NodeOwner;
 use super::path::HashedPath;
 use super::path_index::TOGETHER;
+use super::records::Record;
 use super::session::{SessionRecord, SessionStore};
 use super::totals::{DeferredTotals, SubtreeTotals};
 use super::{AclId, digest, path, quota};
@@ -109,6 +111,12 @@ impl TreeView {
         }
     }
 
+    /// The record with this number, which must have been assigned.
+    #[inline(always)]
+    pub(super) fn record(&self, number: u32) -> Record {
+        self.root.nodes.record(self.reader.mem(), number)
+    }
+
     /// The node with this number, which must be in use.
     #[inline(always)]
     pub(super) fn numbered(&self, number: u32) -> NodeRef<'_> {
@@ -178,7 +186,7 @@ impl TreeView {
         let nodes = &self.root.nodes;
         let mem = self.reader.mem();
         let prefetch = |some: &&[u32]| {
-            nodes.prefetch_records(mem, some);
+            nodes.prefetch_records(mem, some.iter().copied());
             let found: SmallVec<HeapHandle, TOGETHER> = some
                 .iter()
                 .map(|number| nodes.numbered(mem, *number))
@@ -273,7 +281,7 @@ impl TreeView {
                 node.push_path(&mut path);
                 let path = HashedPath::of(&path);
                 sum = sum
-                    .wrapping_add(node.stat_item(path, node.extra().as_ref()))
+                    .wrapping_add(node.stat_item(path))
                     .wrapping_add(node.data_item(path));
             }
             next = beyond;
@@ -301,11 +309,16 @@ impl<'a> NodeRef<'a> {
     }
 
     #[inline]
-    pub(super) fn extra(&self) -> Option<NodeExtra> {
-        self.view
-            .root
-            .nodes
-            .extra(self.view.reader.mem(), self.node.number())
+    fn record(&self) -> Option<Record> {
+        self.number().map(|number| self.view.record(number))
+    }
+
+    #[inline(always)]
+    pub(super) fn child_stat(&self) -> ChildStat {
+        match self.record() {
+            Some(record) => record.children.stat(),
+            None => ChildStat::none(self.czxid()),
+        }
     }
 
     /// Returns the data, or `None` for null data, which clients distinguish from empty data.
@@ -340,31 +353,27 @@ impl<'a> NodeRef<'a> {
     #[inline(always)]
     pub fn stat_with_internals(&self) -> (Stat, u32, i64) {
         let node = self.node.fields();
-        let extra = self.extra().unwrap_or_else(|| NodeExtra {
-            pzxid: self.czxid(),
-            ..NodeExtra::default()
-        });
-        let children = extra.count as i32;
+        let children = self.child_stat();
         let stat = Stat {
             czxid: node.czxid.into(),
             mzxid: node.mzxid.into(),
             ctime: node.ctime_ms,
             mtime: node.mtime_ms,
             version: node.version,
-            cversion: (extra.creates as i32)
+            cversion: (children.creates as i32)
                 .wrapping_mul(2)
-                .wrapping_sub(children),
-            aversion: extra.aversion,
-            ephemeral_owner: if let NodeOwner::Session(id) = NodeOwner::of(extra.owner) {
+                .wrapping_sub(children.count as i32),
+            aversion: node.aversion,
+            ephemeral_owner: if let NodeOwner::Session(id) = NodeOwner::of(node.owner) {
                 id
             } else {
                 0
             },
             data_length: self.node.data_bytes() as i32,
-            num_children: children,
-            pzxid: extra.pzxid.into(),
+            num_children: children.count as i32,
+            pzxid: children.pzxid.into(),
         };
-        (stat, extra.creates, extra.owner)
+        (stat, children.creates, node.owner)
     }
 
     /// Returns the data length, or 0 for null data.
@@ -377,21 +386,21 @@ impl<'a> NodeRef<'a> {
     }
 
     pub fn aversion(&self) -> i32 {
-        self.extra().map_or(0, |e| e.aversion)
+        self.node.fields().aversion
     }
 
     /// Returns the number of children ever created, which is the suffix of the next sequential
     /// child.
     pub fn creates(&self) -> u32 {
-        self.extra().map_or(0, |e| e.creates)
+        self.child_stat().creates
     }
 
     pub fn num_children(&self) -> u32 {
-        self.extra().map_or(0, |e| e.count)
+        self.child_stat().count
     }
 
     fn totals_below(&self) -> SubtreeTotals {
-        self.extra()
+        self.record()
             .map(|record| self.view.totals_below(self.node.number(), &record))
             .unwrap_or_default()
     }
@@ -418,7 +427,7 @@ impl<'a> NodeRef<'a> {
 
     /// Returns the raw owner field, which [`NodeOwner::of`] decodes.
     pub fn owner(&self) -> i64 {
-        self.extra().map_or(0, |e| e.owner)
+        self.node.owner()
     }
 
     pub fn acl_id(&self) -> AclId {
@@ -437,7 +446,7 @@ impl<'a> NodeRef<'a> {
     /// creation.
     #[inline]
     pub fn pzxid(&self) -> Zxid {
-        self.extra().map_or_else(|| self.czxid(), |e| e.pzxid)
+        self.child_stat().pzxid
     }
 
     /// Returns the creation time in milliseconds since the Unix epoch.
@@ -459,7 +468,7 @@ impl<'a> NodeRef<'a> {
         names
             .into_iter()
             .flatten()
-            .map(|(name, _)| text::of(name).expect("names are UTF-8"))
+            .map(|name| text::of(name).expect("names are UTF-8"))
     }
 
     /// Returns the child names in byte order.
@@ -469,10 +478,11 @@ impl<'a> NodeRef<'a> {
 
     /// Appends the child names as jute strings. May stop early once `out` is longer than `len_max`.
     pub fn encode_children(&self, out: &mut Vec<u8>, len_max: usize) {
-        if let Some(record) = self.extra().filter(|record| record.count > 0) {
-            record
-                .children
-                .encode_keys(self.view.reader.mem(), out, len_max);
+        if let Some(record) = self
+            .record()
+            .filter(|record| record.children.stat().count > 0)
+        {
+            record.children.encode(self.view.reader.mem(), out, len_max);
         }
     }
 
@@ -520,24 +530,16 @@ impl<'a> NodeRef<'a> {
             .push_path(self.view.reader.mem(), self.node, out);
     }
 
-    /// Returns the stat's contribution to the digest. `extra` must be this node's record.
+    /// Returns the stat's contribution to the digest.
     #[inline]
-    pub(super) fn stat_item(&self, path: HashedPath<'_>, extra: Option<&NodeExtra>) -> u128 {
-        self.unhashed_stat(path.hash, extra).hash()
+    pub(super) fn stat_item(&self, path: HashedPath<'_>) -> u128 {
+        self.unhashed_stat(path.hash, self.child_stat()).hash()
     }
 
-    #[inline]
-    pub(super) fn unhashed_stat(
-        &self,
-        path_hash: u64,
-        extra: Option<&NodeExtra>,
-    ) -> digest::StatItem {
-        digest::StatItem::new(
-            path_hash,
-            &self.node.fields(),
-            extra,
-            self.view.acls.hash(self.acl_id()),
-        )
+    #[inline(always)]
+    pub(super) fn unhashed_stat(&self, path_hash: u64, children: ChildStat) -> digest::StatItem {
+        let acl = self.view.acls.hash(self.acl_id());
+        digest::StatItem::new(path_hash, &self.node.fields(), children, acl)
     }
 
     /// Returns the data's contribution to the digest.

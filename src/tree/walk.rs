@@ -92,7 +92,7 @@ impl TreeWalk {
             }
             let prefix = prefix_of_children(view, parent, &mut prefix).ok_or(TreeDamage::Node)?;
             let mut previous = after.unwrap_or("");
-            for (name, _) in names {
+            for name in names {
                 previous = text::of(name)
                     .filter(|name| *name > previous)
                     .ok_or(TreeDamage::ChildList)?;

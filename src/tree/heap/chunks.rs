@@ -112,6 +112,16 @@ impl ChunkAllocator {
         (!chunk.large && !chunk.closed).then_some(chunk.stride.into())
     }
 
+    /// Returns whether the handle is at the start of a slot with this many words.
+    #[inline]
+    pub(super) fn starts_slot(&self, handle: HeapHandle, stride: usize) -> bool {
+        let chunk = &self.chunks[handle.0 as usize >> CHUNK_BITS];
+        let offset = handle.0 as usize % CHUNK_WORDS;
+        usize::from(chunk.stride) == stride
+            && offset.is_multiple_of(stride)
+            && offset < chunk.fresh.into()
+    }
+
     fn at(&self, handle: HeapHandle) -> *mut u64 {
         self.region.base.wrapping_add(handle.0 as usize)
     }

@@ -1,8 +1,8 @@
 //! The memory behind a heap: one address range for its chunks, and separate allocations for large
 //! objects.
 
-use super::buckets::{Bucket, BucketTable};
-use super::{CHUNK_WORDS, HeapHandle, STEP_CHUNKS};
+use super::rows::{Row, RowTable};
+use super::{BUCKET_SLOTS, CHUNK_WORDS, HeapHandle, LEN_MASK, RECORD_SLOTS, STEP_CHUNKS};
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::SyncSender;
@@ -12,8 +12,14 @@ use std::sync::{Arc, Mutex};
 /// mimalloc and the kernel use.
 const UNRESERVED_ADDRESSES: std::ops::Range<usize> = 1 << 45..1 << 46;
 
+/// Where a region holds the addresses of its tables. Read as a header, the first of them would cover
+/// any word up to [`LEN_MASK`] further on.
+const BUCKETS_WORD: usize = 1;
+const RECORDS_WORD: usize = BUCKETS_WORD + 1 + LEN_MASK as usize;
+
 /// The address range of one heap. Pages are allocated on first use. Its first word is the [limit
-/// for handles](HeapRegion::handle_limit), and its second the address of `buckets`.
+/// for handles](HeapRegion::handle_limit), and the addresses of `buckets` and `records` each follow a word
+/// that looks like a free header.
 pub(super) struct HeapRegion {
     pub base: *mut u64,
     words: usize,
@@ -22,7 +28,8 @@ pub(super) struct HeapRegion {
     mapped_words: AtomicUsize,
     /// Large objects that outlived their heap.
     pub orphans: Mutex<Vec<LargeObject>>,
-    pub buckets: Arc<BucketTable>,
+    pub buckets: Arc<RowTable<BUCKET_SLOTS>>,
+    pub records: Arc<RowTable<RECORD_SLOTS>>,
 }
 
 /// Poisons free slots in AddressSanitizer builds, so that accessing one aborts the process.
@@ -69,18 +76,28 @@ impl HeapRegion {
     pub(super) fn new() -> HeapRegion {
         let region = HeapRegion::reserve();
         region.open(0);
-        // SAFETY: the word is accessible, and the region is not shared yet.
-        unsafe { *region.base.add(1).cast() = Arc::as_ptr(&region.buckets) };
+        // SAFETY: the words are accessible, and the region is not shared yet.
+        unsafe {
+            *region.base.add(BUCKETS_WORD).cast() = Arc::as_ptr(&region.buckets);
+            *region.base.add(RECORDS_WORD).cast() = Arc::as_ptr(&region.records);
+        }
         region
     }
 
     /// # Safety
     /// `base` must be that of a region that lives for `'a`.
     #[inline]
-    pub(super) unsafe fn buckets<'a>(base: *mut u64) -> &'a BucketTable {
-        // SAFETY: `new` stored the address. No object contains the word, because it follows one that
-        // looks like a free header.
-        unsafe { &**base.add(1).cast::<*const BucketTable>() }
+    pub(super) unsafe fn buckets<'a>(base: *mut u64) -> &'a RowTable<BUCKET_SLOTS> {
+        // SAFETY: `new` stored the address, and no object contains the word.
+        unsafe { &**base.add(BUCKETS_WORD).cast::<*const _>() }
+    }
+
+    /// # Safety
+    /// As for [`HeapRegion::buckets`].
+    #[inline]
+    pub(super) unsafe fn records<'a>(base: *mut u64) -> &'a RowTable<RECORD_SLOTS> {
+        // SAFETY: as in `buckets`.
+        unsafe { &**base.add(RECORDS_WORD).cast::<*const _>() }
     }
 
     /// Reserves address space of twice the physical memory, to allow for fragmentation. Unused
@@ -131,7 +148,8 @@ impl HeapRegion {
             words,
             mapped_words: AtomicUsize::new(words),
             orphans: Mutex::default(),
-            buckets: BucketTable::new(),
+            buckets: RowTable::new(),
+            records: RowTable::new(),
         }
     }
 
@@ -154,7 +172,8 @@ impl HeapRegion {
             words,
             mapped_words: AtomicUsize::new(first_words),
             orphans: Mutex::default(),
-            buckets: BucketTable::new(),
+            buckets: RowTable::new(),
+            records: RowTable::new(),
         }
     }
 
@@ -167,7 +186,8 @@ impl HeapRegion {
             words,
             mapped_words: AtomicUsize::new(words),
             orphans: Mutex::default(),
-            buckets: BucketTable::new(),
+            buckets: RowTable::new(),
+            records: RowTable::new(),
         }
     }
 
@@ -271,13 +291,13 @@ impl HeapRegion {
     }
 }
 
-/// Returns the memory of free buckets to the operating system. They may then read as zeros.
-pub(super) fn discard_pages(buckets: &[Bucket]) {
+/// Returns the memory of free rows to the operating system. They may then read as zeros.
+pub(super) fn discard_pages<const SLOTS: usize>(rows: &[Row<SLOTS>]) {
     // SAFETY: `sysconf` only returns a number.
     let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
-    let start = buckets.as_ptr().cast::<u8>().cast_mut();
+    let start = rows.as_ptr().cast::<u8>().cast_mut();
     let skipped = start.align_offset(page_bytes);
-    let bytes = size_of_val(buckets).saturating_sub(skipped) / page_bytes * page_bytes;
+    let bytes = size_of_val(rows).saturating_sub(skipped) / page_bytes * page_bytes;
 
     // SAFETY: the pages lie within the slice. It consists of atomic integers, which may change
     // behind a shared reference.

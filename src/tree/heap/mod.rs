@@ -3,7 +3,8 @@
 //!
 //! An object belongs to the version being built and is mutable until that version is published. An
 //! object that a later version retires is freed once every [`HeapReader`] that can reach it has
-//! been dropped. Only the [`buckets`] of the path index change in place.
+//! been dropped. Two things change in place: [`rows`], and the unused end of a *log*, which is an
+//! object of [`LOG_WORDS`] that grows by appending.
 //!
 //! ```text
 //! chunk    slots of one size   descriptor: that size << 10 (LARGE for slots of large objects, 0 if the chunk is unassigned)
@@ -13,32 +14,34 @@
 //! ```
 //! All `unsafe` code of the tree is in this module, except for the call of [`Heap::own_reader`].
 //! Its rules:
-//! 1. Only objects of the version being built are written. [`Heap::words_mut`] panics otherwise.
+//! 1. Apart from logs, only objects of the version being built are written. [`Heap::words_mut`]
+//!    panics otherwise.
 //! 2. A retired object is freed immediately only if no published version contains it.
 //! 3. A retired object is unreachable from the version being built. The tree must guarantee this.
+//! 4. A log is read only up to a length that the writer has shared, and written only beyond every
+//!    such length. The tree must guarantee this too (`children::log`).
 //!
-//! Soundness depends on rule 3. A handle that breaks it may point anywhere, because chunks are
+//! Soundness depends on rules 3 and 4. A handle that breaks rule 3 may point anywhere, because chunks are
 //! released and change their slot size. Every build panics if a handle is outside the heap, and
 //! follows an address only if a slot for large objects holds it. A wrong handle therefore never
 //! reaches memory outside the heap. But in a release build it can read another object without a
-//! panic: [`HeapRef::page`] reads no header, and a recently freed slot keeps its old one. Debug
+//! panic: [`HeapRef::log`] reads no header, and a recently freed slot keeps its old one. Debug
 //! builds panic unless each handle is at the start of a slot that is in use, and `tree::model` uses
 //! that to check the rule after every step.
 
-mod buckets;
 mod chunks;
 mod memory;
+mod rows;
 #[cfg(all(test, not(feature = "loom")))]
 mod tests;
 
-pub(super) use buckets::{Bucket, SLOTS};
 pub use memory::{PrefaultTask, set_huge_pages, set_prefaulter};
 
 use super::versions::{VersionRef, VersionTracker};
-use buckets::{BucketMut, BucketTable, BucketWriter};
 use chunks::{ChunkAllocator, SPARE_CHUNKS};
 use falconer_wire::prefetch;
 use memory::{HeapRegion, LargeObject};
+use rows::{Row, RowMut, RowTable, RowWriter};
 use std::marker::PhantomData;
 use std::num::NonZeroU64;
 use std::ops::Range;
@@ -50,8 +53,11 @@ const CHUNK_WORDS: usize = 1 << CHUNK_BITS;
 const CHUNK_BITS: u32 = 13;
 /// Size of the largest object stored in a chunk, including its header.
 const SMALL_WORDS: usize = 512;
-/// Payload of a page: the fixed-size block of the radix trees.
-pub(super) const PAGE_WORDS: usize = 32;
+/// Payload of a log. With its header it fills a slot exactly.
+pub(super) const LOG_WORDS: usize = 95;
+/// Slots of a bucket of the path index, which takes two cache lines, and of a record, which takes one.
+pub(super) const BUCKET_SLOTS: usize = 14;
+pub(super) const RECORD_SLOTS: usize = 6;
 /// Size of the slot that points to a large object.
 const LARGE_WORDS: usize = 3;
 /// Number of header bits that hold the object's length.
@@ -82,6 +88,7 @@ const REUSED_AHEAD: usize = 2;
 /// Even a prefetch waits for a TLB miss. Touching this many slots at once lets their misses
 /// overlap.
 const REUSED_TOGETHER: usize = 8;
+const FREED_TOGETHER: usize = 32;
 
 /// Word offset of an object's header. Its 36 bits address 512 GiB, not counting the payloads of
 /// large objects.
@@ -105,15 +112,30 @@ impl HeapHandle {
     }
 }
 
-/// A retired object or the copy of a bucket, in one word: a snapshot can retain millions.
+pub(super) type Bucket = Row<BUCKET_SLOTS>;
+pub(super) type RecordRow = Row<RECORD_SLOTS>;
+
+/// What only older versions reach. It takes one word, because a snapshot can retain millions.
 #[derive(Clone, Copy)]
-struct Retired(u64);
+enum Retired {
+    /// The low and the high bits of its handle.
+    Object(u32, u16),
+    /// The place of a row's copy.
+    Bucket(u32),
+    Record(u32),
+}
 
-impl Retired {
-    const COPY: u64 = 1 << 63;
+const _: () = assert!(size_of::<Retired>() == size_of::<u64>());
 
-    fn copy(self) -> Option<u32> {
-        (self.0 & Retired::COPY != 0).then_some(self.0 as u32)
+impl HeapHandle {
+    #[inline]
+    fn retired(self) -> Retired {
+        Retired::Object(self.0 as u32, (self.0 >> u32::BITS) as u16)
+    }
+
+    #[inline]
+    fn of_halves(low: u32, high: u16) -> HeapHandle {
+        HeapHandle(u64::from(high) << u32::BITS | u64::from(low))
     }
 }
 
@@ -126,9 +148,15 @@ pub(super) struct HeapRef<'a> {
 
 impl<'a> HeapRef<'a> {
     #[inline]
-    pub(super) fn buckets(self) -> &'a BucketTable {
+    pub(super) fn buckets(self) -> &'a RowTable<BUCKET_SLOTS> {
         // SAFETY: `base` is that of a region, which outlives this borrow.
         unsafe { HeapRegion::buckets(self.base) }
+    }
+
+    #[inline]
+    pub(super) fn records(self) -> &'a RowTable<RECORD_SLOTS> {
+        // SAFETY: as in `buckets`.
+        unsafe { HeapRegion::records(self.base) }
     }
 
     /// Returns the object's payload.
@@ -139,14 +167,14 @@ impl<'a> HeapRef<'a> {
         unsafe { &*self.payload(handle) }
     }
 
-    /// Returns the payload of an object that was allocated with [`PAGE_WORDS`]. This does not read
-    /// the header, which is often in another cache line than the word that the caller needs.
+    /// Returns the first `len` words of a log. This does not read the header, which is usually in
+    /// another cache line than the words that the caller needs.
     #[inline]
-    pub(super) fn page(self, handle: HeapHandle) -> &'a [u64; PAGE_WORDS] {
-        debug_assert_eq!(self.words(handle).len() + 1, stride(PAGE_WORDS + 1));
-        // SAFETY: `at` guarantees that the words are accessible. As in `words`, they are not
-        // written.
-        unsafe { &*self.at(handle).add(1).cast() }
+    pub(super) fn log(self, handle: HeapHandle, len: usize) -> &'a [u64] {
+        assert!(len <= LOG_WORDS, "a log has no more words");
+        debug_assert_eq!(self.payload(handle).len(), LOG_WORDS);
+        // SAFETY: `at` guarantees that the words are accessible. By rule 4 they are not written.
+        unsafe { std::slice::from_raw_parts(self.at(handle).add(1), len) }
     }
 
     /// Returns the address of the object's header. Panics unless that and the [`LEN_MASK`] words
@@ -280,7 +308,7 @@ pub(super) struct VersionId {
     number: NonZeroU64,
 }
 
-// SAFETY: the objects that a published version reaches are immutable, and `_version` keeps the
+// SAFETY: what a published version reaches is immutable or atomic, and `_version` keeps the
 // `HeapRegion` alive.
 unsafe impl Send for HeapReader {}
 // SAFETY: as above.
@@ -307,7 +335,10 @@ impl HeapReader {
 pub(super) struct Heap {
     region: Arc<HeapRegion>,
     chunks: ChunkAllocator,
-    buckets: BucketWriter,
+    buckets: RowWriter<BUCKET_SLOTS>,
+    records: RowWriter<RECORD_SLOTS>,
+    /// The numbers of the records that are not in use.
+    free_records: Vec<u32>,
     /// Recently freed slots by stride, and their total size. Their chunks still count them as used.
     /// Most objects replace one of the same size, and these stacks pass a slot on without reading
     /// it.
@@ -342,7 +373,9 @@ impl Heap {
         let region = Arc::new(HeapRegion::new());
         Heap {
             chunks: ChunkAllocator::new(region.clone()),
-            buckets: BucketWriter::new(region.buckets.clone()),
+            buckets: RowWriter::new(region.buckets.clone()),
+            records: RowWriter::new(region.records.clone()),
+            free_records: Vec::new(),
             region,
             recent: Box::new([const { Vec::new() }; SMALL_WORDS + 1]),
             recent_words: 0,
@@ -378,12 +411,14 @@ impl Heap {
 
     /// Returns the size of all objects, including those that only older versions reach.
     pub(super) fn used_bytes(&self) -> usize {
-        (self.chunks.used_words() - self.recent_words) * 8 + self.buckets.used_bytes()
+        (self.chunks.used_words() - self.recent_words) * 8
+            + self.buckets.used_bytes()
+            + self.records.used_bytes()
     }
 
     /// Returns the size of the objects that only older versions reach, with their headers.
     pub(super) fn garbage_bytes(&self) -> usize {
-        self.garbage_words * 8 + self.buckets.copied_bytes()
+        self.garbage_words * 8 + self.buckets.copied_bytes() + self.records.copied_bytes()
     }
 
     /// Returns whether more objects or chunks are waiting to be freed than the few that every
@@ -392,11 +427,12 @@ impl Heap {
         self.garbage_bytes() > 8 * GARBAGE_WORDS
             || self.chunks.has_excess()
             || self.buckets.has_excess()
+            || self.records.has_excess()
     }
 
     /// Returns the size of all chunks that are backed by memory.
     pub(super) fn resident_bytes(&self) -> usize {
-        self.chunks.resident_bytes() + self.buckets.resident_bytes()
+        self.chunks.resident_bytes() + self.buckets.resident_bytes() + self.records.resident_bytes()
     }
 
     /// Returns the number of the version being built.
@@ -409,11 +445,35 @@ impl Heap {
     }
 
     #[inline(always)]
-    pub(super) fn bucket_mut(&mut self, number: u32) -> BucketMut<'_> {
-        self.buckets.make_mut(number, self.building, |copy| {
-            self.versions
-                .retire(Retired(Retired::COPY | u64::from(copy)));
-        })
+    pub(super) fn bucket_mut(&mut self, number: u32) -> RowMut<'_, BUCKET_SLOTS> {
+        let retire = |copy| self.versions.retire(Retired::Bucket(copy));
+        self.buckets.make_mut(number, self.building, retire)
+    }
+
+    /// Returns the number of a record with arbitrary contents. Freed numbers come first.
+    pub(super) fn add_record(&mut self) -> u32 {
+        let free = self.free_records.pop();
+        free.unwrap_or_else(|| self.records.push(self.building))
+    }
+
+    /// Lets [`Heap::add_record`] return this number again. Older versions keep their contents.
+    pub(super) fn free_record(&mut self, number: u32) {
+        self.free_records.push(number);
+    }
+
+    #[inline(always)]
+    pub(super) fn record_mut(&mut self, number: u32) -> RowMut<'_, RECORD_SLOTS> {
+        let retire = |copy| self.versions.retire(Retired::Record(copy));
+        self.records.make_mut(number, self.building, retire)
+    }
+
+    /// Stores words in a record, in this order, for all versions that read it: see [`Row::share`].
+    #[inline(always)]
+    pub(super) fn share_in_record(&mut self, number: u32, words: [(usize, u64); 2]) {
+        let record = self.region.records.current(number);
+        for (slot, word) in words {
+            record.share(slot, word);
+        }
     }
 
     pub(super) fn largest_object_bytes(&self) -> usize {
@@ -505,14 +565,7 @@ impl Heap {
         handle
     }
 
-    /// Like [`Heap::alloc`], but zeroes the payload.
-    pub(super) fn alloc_zeroed(&mut self, words: usize) -> HeapHandle {
-        let handle = self.alloc(words);
-        self.words_mut(handle).fill(0);
-        handle
-    }
-
-    /// Like [`Heap::alloc_zeroed`], but uses a separate allocation, which compaction never
+    /// Like [`Heap::alloc`], but uses a separate allocation, which compaction never
     /// [moves](Heap::is_closed).
     pub(super) fn alloc_large(&mut self, words: usize) -> HeapHandle {
         self.add_large(LargeObject::new(words, 0, &[]))
@@ -606,21 +659,20 @@ impl Heap {
         new
     }
 
-    /// Like [`Heap::words_mut`], for a [page](HeapRef::page).
+    /// Returns the words of a log after the first `len`, also if the log is published.
     #[inline]
-    pub(super) fn page_mut(&mut self, handle: HeapHandle) -> &mut [u64; PAGE_WORDS] {
-        let header = self.building << LEN_BITS | stride(PAGE_WORDS + 1) as u64;
-        assert!(
-            self.mem().header(handle) == header,
-            "a published object is immutable"
-        );
-        debug_assert!(
-            self.mem().starts_slot(handle, stride(PAGE_WORDS + 1)),
-            "invalid heap handle {handle:?}"
-        );
-        // SAFETY: the header shows that the object is a page of the version being built. See
-        // `words_mut`.
-        unsafe { &mut *self.at(handle).add(1).cast() }
+    pub(super) fn log_tail_mut(&mut self, handle: HeapHandle, len: usize) -> &mut [u64] {
+        // The header would cost a cache miss. This check also keeps a stale handle from overwriting
+        // a descriptor, or the address of a large object.
+        if !self.chunks.starts_slot(handle, LOG_WORDS + 1) {
+            invalid_handle(handle);
+        }
+        assert!(len <= LOG_WORDS, "a log has no more words");
+        debug_assert_eq!(self.mem().payload(handle).len(), LOG_WORDS);
+
+        // SAFETY: the words lie within the slot. By rule 4 no reader has borrowed them, and the
+        // `Heap` is mutably borrowed.
+        unsafe { std::slice::from_raw_parts_mut(self.at(handle).add(1 + len), LOG_WORDS - len) }
     }
 
     /// Retires an object that the version being built no longer reaches.
@@ -636,7 +688,7 @@ impl Heap {
     #[inline]
     fn retire_published(&mut self, handle: HeapHandle, words: usize) {
         self.garbage_words += 1 + words;
-        self.versions.retire(Retired(handle.0));
+        self.versions.retire(handle.retired());
     }
 
     #[inline(never)]
@@ -651,17 +703,39 @@ impl Heap {
     /// length of its payload.
     #[inline]
     fn keep_for_reuse(&mut self, handle: HeapHandle) -> Option<usize> {
-        let stride = self
-            .chunks
-            .reusable_stride(handle)
-            .filter(|stride| self.recent_words + stride <= RECENT_WORDS_MAX)?;
+        let stride = self.chunks.reusable_stride(handle)?;
         if cfg!(debug_assertions) {
             // SAFETY: the object is unreachable by rules 2 and 3 of this module.
             unsafe { *self.at(handle) = EMPTY };
         }
         self.recent[stride].push(handle);
         self.recent_words += stride;
+        while self.recent_words > RECENT_WORDS_MAX {
+            self.trim_recent();
+        }
         Some(stride - 1)
+    }
+
+    /// Frees the older half of the size class that has the most recently freed memory. A size that
+    /// nobody asks for would otherwise keep all others out.
+    #[cold]
+    fn trim_recent(&mut self) {
+        let classes = self.recent.iter_mut().enumerate();
+        let (stride, slots) = classes
+            .max_by_key(|(stride, slots)| stride * slots.len())
+            .expect("there are size classes");
+        let count = slots.len().div_ceil(2);
+
+        for group in slots[..count].chunks(FREED_TOGETHER) {
+            for slot in group {
+                prefetch::line_for_write(self.region.base.wrapping_add(slot.0 as usize).cast());
+            }
+            for slot in group {
+                self.chunks.free(*slot);
+            }
+        }
+        slots.drain(..count);
+        self.recent_words -= stride * count;
     }
 
     /// Returns the recently freed slots to their chunks.
@@ -697,35 +771,41 @@ impl Heap {
         };
         self.versions.reclaim(
             retired + FREED_PER_VERSION,
-            |retired| match retired.copy() {
-                Some(copy) => self.buckets.created_in(copy),
-                None => mem.created_in(HeapHandle(retired.0)),
+            |retired| match *retired {
+                Retired::Object(low, high) => mem.created_in(HeapHandle::of_halves(low, high)),
+                Retired::Bucket(copy) => self.buckets.created_in(copy),
+                Retired::Record(copy) => self.records.created_in(copy),
             },
             &mut self.unreachable,
         );
 
-        let oldest = self.versions.oldest();
+        self.buckets.set_oldest(self.versions.oldest());
+        self.records.set_oldest(self.versions.oldest());
         let mut unreachable = std::mem::take(&mut self.unreachable);
-        let mut freed_words = 0;
-        for retired in &unreachable {
-            if let Some(copy) = retired.copy() {
-                self.buckets.free(copy, oldest);
-                continue;
+        for retired in unreachable.drain(..) {
+            match retired {
+                Retired::Object(low, high) => self.free_garbage(HeapHandle::of_halves(low, high)),
+                Retired::Bucket(copy) => self.buckets.free(copy),
+                Retired::Record(copy) => self.records.free(copy),
             }
-            let handle = HeapHandle(retired.0);
-            freed_words += 1 + self.keep_for_reuse(handle).unwrap_or_else(|| {
-                let words = mem.words(handle).len();
-                self.chunks.free(handle);
-                words
-            });
         }
-        unreachable.clear();
         self.unreachable = unreachable;
-        self.garbage_words -= freed_words;
 
         self.chunks.release_spare(SPARE_CHUNKS);
         self.buckets.release_spare();
+        self.records.release_spare();
         reader
+    }
+
+    /// Frees a retired object that no held version reaches.
+    #[inline]
+    fn free_garbage(&mut self, handle: HeapHandle) {
+        let words = self.keep_for_reuse(handle).unwrap_or_else(|| {
+            let words = self.mem().words(handle).len();
+            self.chunks.free(handle);
+            words
+        });
+        self.garbage_words -= 1 + words;
     }
 }
 

@@ -28,15 +28,13 @@ fn stale_handles(heap: &mut Heap) -> Vec<HeapHandle> {
 #[test]
 fn versions_keep_their_objects_while_the_writer_copies_and_frees() {
     let mut heap = Heap::new();
-    let mut objects =
-        [1, PAGE_WORDS, SMALL_WORDS - 1, SMALL_WORDS].map(|words| heap.alloc_zeroed(words));
+    let mut objects = [1, 32, SMALL_WORDS - 1, SMALL_WORDS].map(|words| heap.alloc(words));
     let mut readers = Vec::new();
     for version in 1..6 {
         for object in &mut objects {
             *object = heap.make_mut(*object);
             heap.words_mut(*object)[0] = version;
         }
-        heap.page_mut(objects[1])[1] = version;
         readers.push((version, heap.publish(), objects));
         readers.retain(|(held, ..)| held % 2 == 1);
     }
@@ -46,7 +44,6 @@ fn versions_keep_their_objects_while_the_writer_copies_and_frees() {
             objects.map(|object| reader.mem().words(object)[0]),
             [version; 4]
         );
-        assert_eq!(reader.mem().page(objects[1])[1], version);
     }
 }
 
@@ -65,9 +62,25 @@ fn a_splice_keeps_the_bytes_around_the_gap() {
 #[test]
 fn a_published_object_cannot_be_written() {
     let mut heap = Heap::new();
-    let page = heap.alloc_zeroed(PAGE_WORDS);
+    let object = heap.alloc(32);
     let _reader = heap.publish();
-    assert!(is_refused(|| _ = heap.words_mut(page)) && is_refused(|| _ = heap.page_mut(page)));
+    assert!(is_refused(|| _ = heap.words_mut(object)));
+    assert!(is_refused(|| _ = heap.log_tail_mut(object, 0)));
+}
+
+#[test]
+fn a_log_grows_while_its_start_is_borrowed() {
+    let mut heap = Heap::new();
+    let log = heap.alloc(LOG_WORDS);
+    heap.log_tail_mut(log, 0)[0] = 1;
+    let reader = heap.publish();
+    let start = reader.mem().log(log, 1);
+
+    heap.log_tail_mut(log, 1).fill(2);
+
+    assert_eq!(start, [1]);
+    assert_eq!(heap.mem().log(log, 3), [1, 2, 2]);
+    assert!(is_refused(|| _ = heap.mem().log(log, LOG_WORDS + 1)));
 }
 
 #[test]
@@ -146,12 +159,12 @@ fn old_data_in_a_chunk_for_large_objects_is_never_taken_for_an_address() {
 )]
 fn a_handle_into_an_object_is_refused() {
     let mut heap = Heap::new();
-    let object = heap.alloc(PAGE_WORDS);
+    let object = heap.alloc(LOG_WORDS);
     let header = heap.mem().header(object);
     heap.words_mut(object).fill(header);
     let inside = HeapHandle(object.0 + 1);
     assert!(
-        is_refused(|| _ = heap.mem().words(inside)) && is_refused(|| _ = heap.mem().page(inside))
+        is_refused(|| _ = heap.mem().words(inside)) && is_refused(|| _ = heap.mem().log(inside, 1))
     );
-    assert!(is_refused(|| _ = heap.page_mut(inside)) && is_refused(|| heap.retire(inside)));
+    assert!(is_refused(|| _ = heap.log_tail_mut(inside, 0)) && is_refused(|| heap.retire(inside)));
 }

@@ -8,12 +8,14 @@ use super::load::LoadResult;
 use super::siblings::{self, Family, LoadJob, SiblingSummary};
 use crate::TreeState;
 use crate::block::{NodeBlock, NodeHeader};
+use crate::children::{ChildList, ChildStat};
 use crate::heap::HeapHandle;
 use crate::id_map::IdMap;
-use crate::nodes::{BUSY_PARENT_CHANGES, NodeExtra, ROOT};
+use crate::nodes::{BUSY_PARENT_CHANGES, ROOT};
 use crate::ordered::HeapBTree;
 use crate::owner::NodeOwner;
 use crate::path::HashedPath;
+use crate::records::Record;
 use falconer_wire::zxid::Zxid;
 
 /// The index entries are sorted in at most this many jobs, and a job of this size is not split.
@@ -63,7 +65,7 @@ impl UnlinkedNodes {
         }
         let (heap, root) = state.parts();
         let assign = || {
-            root.nodes.add_extra(
+            root.nodes.add_record(
                 heap,
                 HeapHandle::NONE,
                 &NodeHeader::of(Zxid::ZERO, 0, 0, ROOT),
@@ -78,7 +80,7 @@ impl UnlinkedNodes {
     /// record.
     pub(super) fn claim_number(&mut self, state: &mut TreeState, slot: u32) -> LoadResult<u32> {
         let number = self.number_of(state, slot);
-        if record(state, number).node.is_none() {
+        if state.record(number).node.is_none() {
             Ok(number)
         } else {
             Err(SAME_SLOT)
@@ -113,12 +115,10 @@ impl UnlinkedNodes {
             .try_for_each(|summary| add_summary(state, summary))?;
         let (heap, root) = state.parts();
         for number in bottom_up.into_iter().filter(|number| *number != ROOT) {
-            let NodeExtra { below, parent, .. } = root
-                .nodes
-                .extra(heap.mem(), number)
-                .expect("a parent has a number");
-            root.nodes
-                .change_extra(heap, parent, |extra| extra.below = extra.below.plus(below));
+            let Record { below, parent, .. } = root.nodes.record(heap.mem(), number);
+            root.nodes.change_record(heap, parent, |record| {
+                record.below = record.below.plus(below)
+            });
         }
         sort_entries(&mut entries, run_all);
         root.nodes.index_all(heap, &entries);
@@ -127,7 +127,7 @@ impl UnlinkedNodes {
             .iter()
             .filter(|family| family.count >= BUSY_PARENT_CHANGES as usize)
         {
-            let node = record(state, family.parent).node;
+            let node = state.record(family.parent).node;
             let path = state.numbered(family.parent).path();
             state
                 .view
@@ -149,7 +149,7 @@ impl UnlinkedNodes {
             let Some(&number) = self.numbers.get(slot) else {
                 continue;
             };
-            let numbered = record(state, number).node;
+            let numbered = state.record(number).node;
             if numbered.is_none() {
                 let (heap, root) = state.parts();
                 root.nodes.renumber(heap, *node, number);
@@ -160,7 +160,7 @@ impl UnlinkedNodes {
         if self
             .numbers
             .values()
-            .any(|number| record(state, *number).node.is_none())
+            .any(|number| state.record(*number).node.is_none())
         {
             Err(NOT_CONNECTED)
         } else {
@@ -180,8 +180,13 @@ impl UnlinkedNodes {
         let mut start = 0;
         for (parent, place) in (0..).zip(&mut places).filter(|(_, count)| **count > 0) {
             let count = std::mem::replace(place, start);
-            root.nodes
-                .change_extra(heap, parent, |extra| extra.count = count);
+            root.nodes.change_record(heap, parent, |record| {
+                let stat = ChildStat {
+                    count,
+                    ..record.children.stat()
+                };
+                record.children = ChildList::new(HeapBTree::default(), stat);
+            });
             families.push(Family {
                 parent,
                 count: count as usize,
@@ -198,15 +203,6 @@ impl UnlinkedNodes {
         }
         (families, handles)
     }
-}
-
-fn record(state: &TreeState, number: u32) -> NodeExtra {
-    state
-        .view
-        .root
-        .nodes
-        .extra(state.heap.mem(), number)
-        .expect("the number is assigned")
 }
 
 /// Sorts the entries of the path index. Their top bits are a hash, so splitting by them gives parts
@@ -242,7 +238,7 @@ fn split_by_bit(entries: &mut [u64], bit: u64) -> [&mut [u64]; 2] {
 
 /// Returns the numbers of all parents, each before its own parent. Fails if they form a cycle.
 fn order_bottom_up(state: &TreeState, families: &[Family]) -> LoadResult<Vec<u32>> {
-    let above = |number: u32| (number != ROOT).then(|| record(state, number).parent);
+    let above = |number: u32| (number != ROOT).then(|| state.record(number).parent);
     let mut waiting = vec![0u32; state.view.root.nodes.numbers() as usize];
     for parent in families.iter().filter_map(|family| above(family.parent)) {
         waiting[parent as usize] += 1;
@@ -277,9 +273,9 @@ fn add_summary(state: &mut TreeState, summary: SiblingSummary) -> LoadResult<()>
         .map(|end| &summary.names[std::mem::replace(&mut start, end + 1)..end]);
     for (parent, below) in summary.children {
         let children = HeapBTree::of_sorted(heap, names.by_ref().take(below.nodes as usize));
-        root.nodes.change_extra(heap, parent, |extra| {
-            extra.children = children;
-            extra.below = below;
+        root.nodes.change_record(heap, parent, |record| {
+            record.children = ChildList::new(children, record.children.stat());
+            record.below = below;
         });
     }
     let mut path = String::new();

@@ -8,6 +8,7 @@ use super::link::UnlinkedNodes;
 use super::siblings::{JobRunner, LoadJob, run_in_order};
 use super::{ACL, END, HEAD, NODE, NULL, SESSION, SETS, VERSION, VERSION_WITH_SETS};
 use crate::block::{NONE, NodeBlock, NodeHeader};
+use crate::children::{ChildList, ChildStat};
 use crate::heap::HeapHandle;
 use crate::id_map::IdMap;
 use crate::nodes::ROOT;
@@ -254,24 +255,28 @@ impl SnapshotLoader {
             mzxid,
             mtime_ms,
             version,
+            aversion,
+            owner,
             ..NodeHeader::of(czxid, ctime_ms, acl.0, parent)
         };
         if slot == ROOT || creates != 0 {
             stored.number = self.nodes.claim_number(&mut self.state, slot)?;
         }
         let (heap, root) = self.state.parts();
-        if stored.number == NONE && (owner != 0 || aversion != 0 || pzxid != czxid) {
-            stored.number = root.nodes.add_extra(heap, HeapHandle::NONE, &stored);
+        if stored.number == NONE && (owner != 0 || pzxid != czxid) {
+            stored.number = root.nodes.add_record(heap, HeapHandle::NONE, &stored);
         }
         let node = NodeBlock::store(heap, &stored, name, data);
         if stored.number != NONE {
-            root.nodes.change_extra(heap, stored.number, |extra| {
-                extra.node = node;
-                extra.parent = parent;
-                extra.pzxid = pzxid;
-                extra.owner = owner;
-                extra.creates = creates;
-                extra.aversion = aversion;
+            let stat = ChildStat {
+                pzxid,
+                creates,
+                count: 0,
+            };
+            root.nodes.change_record(heap, stored.number, |record| {
+                record.node = node;
+                record.parent = parent;
+                record.children = ChildList::new(Default::default(), stat);
             });
         }
         self.nodes.push(slot, parent, node);

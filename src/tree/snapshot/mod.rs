@@ -192,19 +192,19 @@ impl NodeRecord<'_> {
 #[inline]
 fn node_record<'a>(slot: u32, node: &NodeRef<'a>) -> NodeRecord<'a> {
     let fields = node.node().fields();
-    let extra = node.extra().unwrap_or_default();
+    let children = node.child_stat();
     NodeRecord {
         slot,
         parent: fields.parent,
         czxid: fields.czxid,
         mzxid: fields.mzxid,
-        pzxid: node.pzxid(),
+        pzxid: children.pzxid,
         ctime_ms: fields.ctime_ms,
         mtime_ms: fields.mtime_ms,
-        owner: extra.owner,
+        owner: fields.owner,
         version: fields.version,
-        aversion: extra.aversion,
-        creates: extra.creates,
+        aversion: fields.aversion,
+        creates: children.creates,
         acl: fields.acl,
         name: node.name(),
         data: node.data(),

@@ -146,15 +146,12 @@ impl SiblingSummary {
         let node = tree.node(handle);
         let key = tree.root.nodes.key(path);
         let hashed = HashedPath::of(path);
-        let extra = node.extra();
         let has_digest = tree.digest().is_some();
         self.bytes += (path.len() + node.data_bytes()) as u64;
-        if extra.is_some_and(|extra| extra.owner != 0) || quota::is_limits(path) {
+        if node.owner() != 0 || quota::is_limits(path) {
             self.registered.push(handle);
         } else if has_digest {
-            self.digest = self
-                .digest
-                .wrapping_add(node.stat_item(hashed, extra.as_ref()));
+            self.digest = self.digest.wrapping_add(node.stat_item(hashed));
         }
         if has_digest {
             let item = node.data_item(hashed);

@@ -14,8 +14,13 @@
 //! than the second belongs to the first child. Underfull blocks are not merged; empty blocks are
 //! removed.
 
+mod merge;
+mod with_changes;
+
+pub(super) use merge::SetChange;
+pub(super) use with_changes::KeysWithChanges;
+
 use super::heap::{Heap, HeapHandle, HeapRef, bytes, bytes_mut};
-use falconer_wire::jute;
 use smallvec::SmallVec;
 use std::cmp::Ordering::{self, Equal, Greater, Less};
 use std::ops::Range;
@@ -89,6 +94,22 @@ fn entry_bytes(key: &[u8], valued: bool) -> usize {
     key_bytes(key.len()) + if valued { 8 } else { 0 }
 }
 
+/// Returns the offset of each of these packed entries.
+#[inline]
+fn entry_starts(entries: &[u8], valued: bool) -> impl Iterator<Item = usize> {
+    let mut next = 0;
+    std::iter::from_fn(move || {
+        let len = *entries.get(next)?;
+        let end = next + key_bytes(len.into()) + if valued { 8 } else { 0 };
+        Some(std::mem::replace(&mut next, end))
+    })
+}
+
+/// Returns the size of the entries at which a block of this level splits.
+fn block_bytes_max(level: u8) -> usize {
+    if level > 0 { INNER_BYTES } else { BLOCK_BYTES }
+}
+
 #[inline(always)]
 fn store_if_long(heap: &mut Heap, key: &[u8]) -> HeapHandle {
     if key.len() < LONG as usize {
@@ -117,7 +138,7 @@ fn put(out: &mut [u8], key: &[u8], object: HeapHandle, value: Option<u64>) {
 
 /// A key with its first sixteen bytes as a zero-padded number, which decides most comparisons.
 #[derive(Clone, Copy)]
-struct SearchKey<'k> {
+pub(super) struct SearchKey<'k> {
     bytes: &'k [u8],
     prefix: u128,
 }
@@ -133,9 +154,25 @@ static PREFIX_MASKS: [u128; 256] = {
     masks
 };
 
-impl SearchKey<'_> {
+impl<'k> SearchKey<'k> {
+    /// Returns the key in the first `len` bytes of `padded`, which has at least sixteen.
     #[inline]
-    fn of(bytes: &[u8]) -> SearchKey<'_> {
+    pub(super) fn at_start(padded: &'k [u8], len: u8) -> SearchKey<'k> {
+        let head = padded.first_chunk().expect("the key is padded");
+        SearchKey {
+            bytes: &padded[..len.into()],
+            prefix: u128::from_be_bytes(*head) & PREFIX_MASKS[usize::from(len)],
+        }
+    }
+
+    #[inline]
+    pub(super) fn order(&self, other: &SearchKey<'_>) -> Ordering {
+        let by_prefix = self.prefix.cmp(&other.prefix);
+        by_prefix.then_with(|| self.bytes.cmp(other.bytes))
+    }
+
+    #[inline]
+    fn of(bytes: &'k [u8]) -> SearchKey<'k> {
         let head = &bytes[..bytes.len().min(16)];
         let (high, low) = match head.first_chunk().zip(head.last_chunk()) {
             Some((first, last)) => (
@@ -220,12 +257,7 @@ impl<'a> BTreeBlock<'a> {
     /// Returns the offset of each entry.
     #[inline]
     fn starts(&self) -> impl Iterator<Item = usize> {
-        let mut next = 0;
-        std::iter::from_fn(move || {
-            let len = *self.entries.get(next)?;
-            let end = next + key_bytes(len.into()) + if self.valued { 8 } else { 0 };
-            Some(std::mem::replace(&mut next, end))
-        })
+        entry_starts(self.entries, self.valued)
     }
 
     /// Returns the separator key between this block and the next. For leaves it is the shortest
@@ -266,12 +298,17 @@ impl<'a> BTreeBlock<'a> {
     /// Returns the offset of `key` in a leaf, or as an error the offset at which it belongs.
     #[inline(always)]
     fn seek(&self, key: SearchKey<'_>) -> Result<usize, usize> {
+        self.seek_from(0, key)
+    }
+
+    /// Like [`BTreeBlock::seek`], if the entries before offset `at` are less than `key`.
+    #[inline(always)]
+    fn seek_from(&self, mut at: usize, key: SearchKey<'_>) -> Result<usize, usize> {
         match self.compare(self.last, key).0 {
             Less => return Err(self.entries.len()),
             Equal => return Ok(self.last),
             Greater => {}
         }
-        let mut at = 0;
         loop {
             match self.compare(at, key) {
                 (Less, end) => at = end + if self.valued { 8 } else { 0 },
@@ -284,10 +321,16 @@ impl<'a> BTreeBlock<'a> {
     /// Returns the byte range of the entry of an inner block whose subtree covers `key`.
     #[inline(always)]
     fn below(&self, key: SearchKey<'_>) -> Range<usize> {
+        self.below_from(0, key)
+    }
+
+    /// Like [`BTreeBlock::below`], if no entry before offset `at` covers `key`.
+    #[inline(always)]
+    fn below_from(&self, at: usize, key: SearchKey<'_>) -> Range<usize> {
         if self.last == 0 || self.compare(self.last, key).0 != Greater {
             return self.last..self.entries.len();
         }
-        let mut entry = 0..8 + key_bytes(self.entries[0].into());
+        let mut entry = at..at + 8 + key_bytes(self.entries[at].into());
         while let (Less | Equal, end) = self.compare(entry.end, key) {
             entry = entry.end..end + 8;
         }
@@ -306,11 +349,7 @@ impl<'a> BTreeBlock<'a> {
 
     #[inline]
     fn has_room_for(&self, entry_bytes: usize) -> bool {
-        let bytes_max = if self.level > 0 {
-            INNER_BYTES
-        } else {
-            BLOCK_BYTES
-        };
+        let bytes_max = block_bytes_max(self.level);
         self.entries.len() + entry_bytes <= bytes_max.max(SPLIT_ENTRIES_MIN * entry_bytes)
             || self.starts().nth(SPLIT_ENTRIES_MIN - 1).is_none()
     }
@@ -385,27 +424,16 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
 
     /// Adds `key`, which must not be present.
     pub(super) fn insert(&mut self, heap: &mut Heap, key: &[u8], value: u64) {
-        assert!(
-            self.try_insert(heap, key, value),
-            "cannot insert a key twice"
-        );
-    }
-
-    /// Adds `key`. Returns false and changes nothing if it is present.
-    pub(super) fn try_insert(&mut self, heap: &mut Heap, key: &[u8], value: u64) -> bool {
         let value = VALUED.then_some(value);
         if self.top.is_none() {
             self.top = make_single(heap, 0, key, value);
-            return true;
+            return;
         }
         let wanted = SearchKey::of(key);
         let mut path = BTreePath::new();
         let (handle, leaf) = self.leaf(heap.mem(), wanted, |step| path.push(step));
-        let Err(at) = leaf.seek(wanted) else {
-            return false;
-        };
+        let at = leaf.seek(wanted).expect_err("cannot insert a key twice");
         self.add(heap, &path, (handle, at), key, value);
-        true
     }
 
     /// Inserts an entry at offset `at` of the block at the end of `path`.
@@ -564,17 +592,20 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
         }
         let handle = cut_out::<VALUED>(heap, handle, entries);
         self.relink(heap, path, handle);
-        while level > 0
-            && let top @ BTreeBlock {
-                level: 1..,
-                last: 0,
-                ..
-            } = BTreeBlock::read::<VALUED>(heap.mem(), self.top)
-        {
-            retire_block::<VALUED>(
-                heap,
-                std::mem::replace(&mut self.top, top.child(top.entries.len())),
-            );
+        if level > 0 {
+            self.lower_top(heap);
+        }
+    }
+
+    /// Removes the inner blocks at the top that have only one child. The tree must not be empty.
+    fn lower_top(&mut self, heap: &mut Heap) {
+        loop {
+            let top = BTreeBlock::read::<VALUED>(heap.mem(), self.top);
+            if top.level == 0 || top.last > 0 {
+                return;
+            }
+            let old = std::mem::replace(&mut self.top, top.child(top.entries.len()));
+            retire_block::<VALUED>(heap, old);
         }
     }
 
@@ -624,75 +655,10 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
 }
 
 impl HeapBTree<false> {
-    /// Prefetches the blocks on the path to a key in each of several non-empty sets, in lockstep so
-    /// that the cache misses overlap.
-    pub(super) fn prefetch(mem: HeapRef<'_>, mut searches: &mut [(HeapBTree<false>, &[u8])]) {
-        for (set, _) in searches.iter() {
-            mem.prefetch(set.top, BLOCK_LINES + 1);
-        }
-        while !searches.is_empty() {
-            let mut left = 0;
-            for at in 0..searches.len() {
-                let (set, key) = searches[at];
-                let block = BTreeBlock::read::<false>(mem, set.top);
-                if block.level > 0 {
-                    let top = block.child(block.below(SearchKey::of(key)).end);
-                    // Leaves with long names exceed the usual size.
-                    if key.len() * SPLIT_ENTRIES_MIN > BLOCK_BYTES {
-                        mem.prefetch(top, BLOCK_LINES + 2)
-                    } else {
-                        mem.prefetch(top, BLOCK_LINES)
-                    }
-                    searches[left] = (HeapBTree { top }, key);
-                    left += usize::from(block.level > 1);
-                }
-            }
-            searches = &mut searches[..left];
-        }
-    }
-
-    /// Appends the keys of a non-empty set as jute strings. Stops early, and returns false, once
-    /// `out` is longer than `len_max`.
-    pub(super) fn encode_keys(self, mem: HeapRef<'_>, out: &mut Vec<u8>, len_max: usize) -> bool {
-        let block = BTreeBlock::read::<false>(mem, self.top);
-        if block.level > 0 {
-            let children = || {
-                block
-                    .starts()
-                    .skip(1)
-                    .chain([block.entries.len()])
-                    .map(|end| HeapBTree::<false> {
-                        top: block.child(end),
-                    })
-            };
-            for child in children() {
-                mem.prefetch(child.top, BLOCK_LINES);
-            }
-            return children().all(|child| child.encode_keys(mem, out, len_max));
-        }
-        // Short keys are copied with a fixed length, which needs no call. A key's length byte
-        // becomes the last byte of its jute length.
-        let mut rest = block.entries;
-        let start = out.len();
-        out.resize(start + rest.len() * 3 / 2, 0);
-        let mut room = &mut out[start..];
-        while let (Some(entry @ &[len @ ..24, ..]), Some(string)) =
-            (rest.first_chunk::<24>(), room.first_chunk_mut::<27>())
-        {
-            string[..4].fill(0);
-            string[3..].copy_from_slice(entry);
-            rest = &rest[1 + usize::from(len)..];
-            room = &mut room[4 + usize::from(len)..];
-        }
-        let mut at = block.entries.len() - rest.len();
-        let unused = room.len();
-        out.truncate(out.len() - unused);
-        while at < block.entries.len() && out.len() <= len_max {
-            let BTreeEntry { key, next, .. } = block.entry(at);
-            jute::write_buffer(out, Some(key));
-            at = next;
-        }
-        out.len() <= len_max
+    /// Prefetches the top block.
+    #[inline]
+    pub(super) fn prefetch(self, mem: HeapRef<'_>) {
+        mem.prefetch(self.top, BLOCK_LINES + 1);
     }
 
     /// Builds a set from distinct keys in ascending order.
@@ -907,7 +873,7 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    fn key(pick: u32) -> Vec<u8> {
+    pub(super) fn key(pick: u32) -> Vec<u8> {
         match pick % 10 {
             0..3 => vec![b'k'; pick as usize % 700],
             3..6 => format!("n-{pick:010}").into_bytes(),

@@ -1,13 +1,13 @@
-//! An array of buckets that one writer changes in place, while readers see the contents of their
-//! own versions.
+//! An array of rows that one writer changes in place, while readers see the contents of their own
+//! versions. The buckets of the path index and the records of parents are rows.
 //!
-//! Before a version first changes a bucket, the writer saves a copy. The copies of a bucket form a
-//! chain from newest to oldest, in which a reader finds the one for its version. A copy is freed
-//! like any object of the heap, so an old version retains at most one for each bucket.
+//! Before a version first changes a row, the writer saves a copy. The copies of a row form a chain
+//! from newest to oldest, in which a reader finds the one for its version. A copy is freed like any
+//! object of the heap, so an old version retains at most one for each row.
 //!
 //! ```text
-//! bucket   head: version of the last change << 4 | length   link to the next older copy   14 slots
-//! link     serial number of the copy << 32 | its place
+//! row    head: version of the last change << 4 | length   link to the next older copy   slots
+//! link   serial number of the copy << 32 | its place
 //! ```
 //! A reader may be passing a copy when it is freed. Places of copies therefore never hold anything
 //! else, and the serial number tells the reader to start again.
@@ -21,9 +21,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicU32, AtomicU64, fence};
 use std::sync::{Arc, OnceLock};
 
-pub(crate) const SLOTS: usize = 14;
 const LEN_BITS: u32 = 4;
-const BUCKET_BYTES: usize = size_of::<Bucket>();
 /// Items that are allocated at a time.
 const PAGE_ITEMS: usize = if cfg!(feature = "loom") { 2 } else { 512 };
 const DIRECTORY_PAGES: usize = if cfg!(feature = "loom") { 4 } else { 1024 };
@@ -31,6 +29,8 @@ const DIRECTORY_PAGES: usize = if cfg!(feature = "loom") { 4 } else { 1024 };
 const KEPT_COPIES: usize = if cfg!(test) { 1 } else { 32 } * PAGE_ITEMS;
 /// Pages released per published version, at one system call each.
 const RELEASED_PER_VERSION: usize = 16;
+/// Prefetch distance, in free places, while saving copies.
+const SAVED_AHEAD: usize = 2;
 
 type Directory<T> = [OnceLock<Box<[T; PAGE_ITEMS]>>; DIRECTORY_PAGES];
 
@@ -69,17 +69,26 @@ fn boxed<T: Default, const N: usize>() -> Box<[T; N]> {
     items.try_into().ok().expect("there are N items")
 }
 
-/// Two adjacent cache lines, which the CPU fetches together.
-#[derive(Default)]
-#[repr(C, align(128))]
-pub(crate) struct Bucket {
+/// With its two further words, a row fills whole cache lines.
+#[repr(C, align(64))]
+pub(crate) struct Row<const SLOTS: usize> {
     head: AtomicU64,
     older: AtomicU64,
     slots: [AtomicU64; SLOTS],
 }
 
-impl Bucket {
-    /// Returns what [`BucketMut::set_len`] stored.
+impl<const SLOTS: usize> Default for Row<SLOTS> {
+    fn default() -> Row<SLOTS> {
+        Row {
+            head: AtomicU64::default(),
+            older: AtomicU64::default(),
+            slots: std::array::from_fn(|_| AtomicU64::default()),
+        }
+    }
+}
+
+impl<const SLOTS: usize> Row<SLOTS> {
+    /// Returns what [`RowMut::set_len`] stored.
     #[inline]
     pub(crate) fn len(&self) -> usize {
         self.head.load(Relaxed) as usize % (1 << LEN_BITS)
@@ -88,6 +97,20 @@ impl Bucket {
     #[inline]
     pub(crate) fn slot(&self, at: usize) -> u64 {
         self.slots[at].load(Relaxed)
+    }
+
+    /// Like [`Row::slot`]. If the word is from [`Row::share`], the caller also sees everything that
+    /// the writer wrote before it.
+    #[inline]
+    pub(crate) fn shared_slot(&self, at: usize) -> u64 {
+        self.slots[at].load(Acquire)
+    }
+
+    /// Changes a slot without saving a copy, so that readers of older versions see the word too.
+    /// They must be able to tell from the words which part of them is theirs.
+    #[inline]
+    pub(super) fn share(&self, at: usize, word: u64) {
+        self.slots[at].store(word, Release);
     }
 
     /// Returns the first `len` slots.
@@ -99,8 +122,15 @@ impl Bucket {
     #[inline]
     pub(crate) fn prefetch(&self) {
         let start: *const u8 = std::ptr::from_ref(self).cast();
-        prefetch::line(start);
-        prefetch::line(start.wrapping_add(BUCKET_BYTES / 2));
+        for offset in (0..size_of::<Self>()).step_by(prefetch::LINE_BYTES) {
+            prefetch::line(start.wrapping_add(offset));
+        }
+    }
+
+    #[inline]
+    fn prefetch_for_write(&self) {
+        let lines = size_of::<Self>() / prefetch::LINE_BYTES;
+        prefetch::lines_for_write(std::ptr::from_ref(self).cast(), lines);
     }
 
     #[inline]
@@ -109,10 +139,10 @@ impl Bucket {
     }
 }
 
-/// A bucket of the version being built.
-pub(crate) struct BucketMut<'a>(&'a Bucket);
+/// A row of the version being built.
+pub(crate) struct RowMut<'a, const SLOTS: usize>(&'a Row<SLOTS>);
 
-impl BucketMut<'_> {
+impl<const SLOTS: usize> RowMut<'_, SLOTS> {
     /// The caller may give `SLOTS + 1` a meaning of its own.
     #[inline]
     pub(crate) fn set_len(&self, len: usize) {
@@ -127,69 +157,74 @@ impl BucketMut<'_> {
     }
 }
 
-impl std::ops::Deref for BucketMut<'_> {
-    type Target = Bucket;
+impl<const SLOTS: usize> std::ops::Deref for RowMut<'_, SLOTS> {
+    type Target = Row<SLOTS>;
 
-    fn deref(&self) -> &Bucket {
+    fn deref(&self) -> &Row<SLOTS> {
         self.0
     }
 }
 
 /// The state that readers share with the writer.
-pub(crate) struct BucketTable {
-    current: Pages<Bucket>,
-    copies: Pages<Bucket>,
+pub(crate) struct RowTable<const SLOTS: usize> {
+    current: Pages<Row<SLOTS>>,
+    copies: Pages<Row<SLOTS>>,
     /// By place: the serial number of the copy, or 0 if the place is free.
     serials: Pages<AtomicU32>,
 }
 
-impl BucketTable {
-    pub(super) fn new() -> Arc<BucketTable> {
-        Arc::new(BucketTable {
+impl<const SLOTS: usize> RowTable<SLOTS> {
+    pub(super) fn new() -> Arc<RowTable<SLOTS>> {
+        Arc::new(RowTable {
             current: Pages::new(),
             copies: Pages::new(),
             serials: Pages::new(),
         })
     }
 
-    /// Returns the bucket that the writer changes. Only [`BucketTable::read`] may read it.
+    /// Returns the row that the writer changes. Only [`RowTable::read`] may read it.
     #[inline(always)]
-    pub(crate) fn current(&self, number: u32) -> &Bucket {
+    pub(crate) fn current(&self, number: u32) -> &Row<SLOTS> {
         self.current.get(number)
     }
 
-    /// Prefetches the newest copy of a bucket that has changed since `version`.
+    /// Prefetches the newest copy of a row that has changed since `version`.
     #[inline]
-    pub(crate) fn prefetch_copy(&self, bucket: &Bucket, version: u64) {
-        if bucket.changed_in() > version {
-            let place = bucket.older.load(Acquire) as u32;
+    pub(crate) fn prefetch_copy(&self, row: &Row<SLOTS>, version: u64) {
+        if row.changed_in() > version {
+            let place = row.older.load(Acquire) as u32;
             self.copies.get(place).prefetch();
             prefetch::line(std::ptr::from_ref(self.serials.get(place)).cast());
         }
     }
 
-    /// Returns what `read` makes of the bucket as it was in `version`, which the caller holds.
+    /// Returns what `read` makes of the row as it was in `version`, which the caller holds.
     ///
-    /// A first call of `read` may see a half-changed bucket, so it must not follow any handle.
+    /// A first call of `read` may see a half-changed row, so it must not follow any handle.
     #[inline(always)]
-    pub(crate) fn read<T>(&self, bucket: &Bucket, version: u64, read: impl Fn(&Bucket) -> T) -> T {
-        let result = read(bucket);
+    pub(crate) fn read<T>(
+        &self,
+        row: &Row<SLOTS>,
+        version: u64,
+        read: impl Fn(&Row<SLOTS>) -> T,
+    ) -> T {
+        let result = read(row);
 
         // The writer raises the version before it changes a slot. If `read` saw a change, this sees
         // the version.
         fence(Acquire);
-        if bucket.changed_in() <= version {
+        if row.changed_in() <= version {
             return result;
         }
 
         std::hint::cold_path();
-        read(self.copy_for(bucket, version))
+        read(self.copy_for(row, version))
     }
 
     /// Returns the copy that `version` retains. It does not change while that version is held.
     #[inline(never)]
-    fn copy_for(&self, bucket: &Bucket, version: u64) -> &Bucket {
-        let mut link = bucket.older.load(Acquire);
+    fn copy_for(&self, row: &Row<SLOTS>, version: u64) -> &Row<SLOTS> {
+        let mut link = row.older.load(Acquire);
         let mut freed = 0;
         loop {
             // For a held version, a copy leaves its chain before it is freed.
@@ -199,10 +234,10 @@ impl BucketTable {
             let changed_in = copy.changed_in();
             let older = copy.older.load(Acquire);
 
-            // If the copy was freed meanwhile, both values may be those of another bucket.
+            // If the copy was freed meanwhile, both values may be those of another row.
             if self.serials.get(link as u32).load(Acquire) != (link >> 32) as u32 {
                 freed = link;
-                link = bucket.older.load(Acquire);
+                link = row.older.load(Acquire);
             } else if changed_in <= version {
                 return copy;
             } else {
@@ -216,13 +251,22 @@ impl BucketTable {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Referrer {
     None,
-    Bucket(u32),
+    Row(u32),
     Copy(u32),
 }
 
-/// The writer of a [`BucketTable`].
-pub(super) struct BucketWriter {
-    table: Arc<BucketTable>,
+/// What the writer knows about a copy. Freeing it then needs none of its cache lines.
+#[derive(Clone, Copy)]
+struct Place {
+    /// The first version that reads the copy.
+    created_in: u64,
+    /// Meaningful only while a version before that one is held.
+    referrer: Referrer,
+}
+
+/// The writer of a [`RowTable`].
+pub(super) struct RowWriter<const SLOTS: usize> {
+    table: Arc<RowTable<SLOTS>>,
     len: u32,
     chains: CopyChains,
 }
@@ -230,8 +274,9 @@ pub(super) struct BucketWriter {
 /// Allocates the places of copies, and knows their chains from oldest to newest.
 #[derive(Default)]
 struct CopyChains {
-    /// By place.
-    referrers: Vec<Referrer>,
+    places: Vec<Place>,
+    /// No version before this one is held.
+    oldest: u64,
     /// The free places below [`KEPT_COPIES`], and the others.
     free_kept: Vec<u32>,
     free_surplus: Vec<u32>,
@@ -241,112 +286,143 @@ struct CopyChains {
 
 impl CopyChains {
     #[cold]
-    fn add_place(&mut self, table: &BucketTable) -> u32 {
-        let place = self.referrers.len();
-        self.referrers.push(Referrer::None);
+    fn add_place<const SLOTS: usize>(&mut self, table: &RowTable<SLOTS>) -> u32 {
+        let place = self.places.len();
+        self.places.push(Place {
+            created_in: 0,
+            referrer: Referrer::None,
+        });
         table.copies.reserve(place);
         table.serials.reserve(place);
         self.resident_pages = self.resident_pages.max(place / PAGE_ITEMS + 1);
         place as u32
     }
 
+    /// Returns whether a reader may pass a copy on its way to an older one. Once that is false, it
+    /// stays so for this copy and all older ones, and the links between them may go stale.
+    #[inline]
+    fn is_passed(&self, created_in: u64) -> bool {
+        self.oldest < created_in
+    }
+
     /// Records that `link` has moved. A link that no reader follows may be stale, and its place
     /// then has another referrer.
     #[inline]
     fn move_link(&mut self, link: u64, from: Referrer, to: Referrer) {
-        if let Some(referrer) = self.referrers.get_mut(link as u32 as usize)
-            && *referrer == from
+        if let Some(place) = self.places.get_mut(link as u32 as usize)
+            && place.referrer == from
         {
-            *referrer = to;
+            place.referrer = to;
         }
     }
 
-    /// Puts a copy of the bucket at the start of its chain, and returns the copy's place.
+    /// Puts a copy of the row at the start of its chain, and returns the copy's place.
     #[inline]
-    fn save(&mut self, table: &BucketTable, number: u32, bucket: &Bucket) -> u32 {
+    fn save<const SLOTS: usize>(
+        &mut self,
+        table: &RowTable<SLOTS>,
+        number: u32,
+        row: &Row<SLOTS>,
+    ) -> u32 {
         let free = self.free_kept.pop().or_else(|| self.free_surplus.pop());
         let place = free.unwrap_or_else(|| self.add_place(table));
+        if let Some(ahead) = self.free_kept.iter().nth_back(SAVED_AHEAD) {
+            table.copies.get(*ahead).prefetch_for_write();
+        }
         self.last_serial = self.last_serial.checked_add(1).unwrap_or(1);
         table.serials.get(place).store(self.last_serial, Release);
 
         let copy = table.copies.get(place);
-        let older = bucket.older.load(Relaxed);
-        copy.head.store(bucket.head.load(Relaxed), Release);
+        let older = row.older.load(Relaxed);
+        copy.head.store(row.head.load(Relaxed), Release);
         copy.older.store(older, Release);
-        for (to, from) in copy.slots.iter().zip(&bucket.slots) {
+        for (to, from) in copy.slots.iter().zip(&row.slots) {
             to.store(from.load(Relaxed), Relaxed);
         }
 
-        self.move_link(older, Referrer::Bucket(number), Referrer::Copy(place));
-        self.referrers[place as usize] = Referrer::Bucket(number);
+        let created_in = row.changed_in();
+        if self.is_passed(created_in) {
+            self.move_link(older, Referrer::Row(number), Referrer::Copy(place));
+        }
+        self.places[place as usize] = Place {
+            created_in,
+            referrer: Referrer::Row(number),
+        };
         let link = u64::from(self.last_serial) << 32 | u64::from(place);
-        bucket.older.store(link, Release);
+        row.older.store(link, Release);
         place
     }
 }
 
-impl BucketWriter {
-    pub(super) fn new(table: Arc<BucketTable>) -> BucketWriter {
-        BucketWriter {
+impl<const SLOTS: usize> RowWriter<SLOTS> {
+    pub(super) fn new(table: Arc<RowTable<SLOTS>>) -> RowWriter<SLOTS> {
+        RowWriter {
             table,
             len: 0,
             chains: CopyChains::default(),
         }
     }
 
-    /// Appends an empty bucket, which versions before `building` must not read.
-    pub(super) fn push(&mut self, building: u64) {
+    /// Appends an empty row, which versions before `building` must not read. Returns its number.
+    pub(super) fn push(&mut self, building: u64) -> u32 {
+        let rows_max = DIRECTORY_PAGES * DIRECTORY_PAGES * PAGE_ITEMS;
+        assert!((self.len as usize) < rows_max, "more than {rows_max} rows");
+
         self.table.current.reserve(self.len as usize);
-        let bucket = self.table.current.get(self.len);
-        bucket.head.store(building << LEN_BITS, Relaxed);
+        let row = self.table.current.get(self.len);
+        row.head.store(building << LEN_BITS, Relaxed);
         self.len += 1;
+        self.len - 1
     }
 
-    /// Lets the version `building` change a bucket. If that takes a copy, `retire` gets its place.
+    /// Lets the version `building` change a row. If that takes a copy, `retire` gets its place.
     #[inline(always)]
     pub(super) fn make_mut(
         &mut self,
         number: u32,
         building: u64,
         retire: impl FnOnce(u32),
-    ) -> BucketMut<'_> {
-        let bucket = self.table.current.get(number);
-        if bucket.changed_in() != building {
-            retire(self.chains.save(&self.table, number, bucket));
+    ) -> RowMut<'_, SLOTS> {
+        let row = self.table.current.get(number);
+        if row.changed_in() != building {
+            retire(self.chains.save(&self.table, number, row));
 
-            let head = building << LEN_BITS | bucket.len() as u64;
-            bucket.head.store(head, Release);
-            // Pairs with the fence in `BucketTable::read`.
+            let head = building << LEN_BITS | row.len() as u64;
+            row.head.store(head, Release);
+            // Pairs with the fence in `RowTable::read`.
             fence(Release);
         }
-        BucketMut(bucket)
+        RowMut(row)
     }
 
     /// Returns the first version that reads the copy.
     pub(super) fn created_in(&self, place: u32) -> u64 {
-        self.table.copies.get(place).changed_in()
+        self.chains.places[place as usize].created_in
     }
 
-    /// Frees a copy that no held version reads. No version before `oldest` is held.
-    #[inline]
-    pub(super) fn free(&mut self, place: u32, oldest: u64) {
-        let BucketWriter { table, chains, .. } = self;
-        let copy = table.copies.get(place);
-        let older = copy.older.load(Relaxed);
-        let referrer = std::mem::replace(&mut chains.referrers[place as usize], Referrer::None);
+    /// Notes that no version before `oldest` is held.
+    pub(super) fn set_oldest(&mut self, oldest: u64) {
+        self.chains.oldest = oldest;
+    }
 
-        // Only an older version passes this copy. Without one the link may go stale, which spares
-        // a write to a cache line that readers share.
-        if oldest < copy.changed_in() {
+    /// Frees a copy that no held version reads.
+    #[inline]
+    pub(super) fn free(&mut self, place: u32) {
+        let RowWriter { table, chains, .. } = self;
+        let freed = &mut chains.places[place as usize];
+        let referrer = std::mem::replace(&mut freed.referrer, Referrer::None);
+        let created_in = freed.created_in;
+
+        // Leaving a stale link spares a write to a cache line that readers share.
+        if chains.is_passed(created_in) {
+            let older = table.copies.get(place).older.load(Relaxed);
             let newer = match referrer {
-                Referrer::Bucket(number) => table.current.get(number),
+                Referrer::Row(number) => table.current.get(number),
                 Referrer::Copy(place) => table.copies.get(place),
                 Referrer::None => unreachable!("a chain is whole down to the oldest version"),
             };
             newer.older.store(older, Release);
             chains.move_link(older, Referrer::Copy(place), referrer);
-        } else {
-            chains.move_link(older, Referrer::Copy(place), Referrer::None);
         }
 
         table.serials.get(place).store(0, Release);
@@ -359,16 +435,16 @@ impl BucketWriter {
 
     /// Returns whether pages of copies are waiting to be released.
     pub(super) fn has_excess(&self) -> bool {
-        self.chains.resident_pages > self.chains.referrers.len().div_ceil(PAGE_ITEMS)
+        self.chains.resident_pages > self.chains.places.len().div_ceil(PAGE_ITEMS)
     }
 
     /// Returns some pages to the operating system, once all surplus places are free.
     pub(super) fn release_spare(&mut self) {
         let surplus = self.chains.free_surplus.len();
-        if surplus > 0 && KEPT_COPIES + surplus == self.chains.referrers.len() {
+        if surplus > 0 && KEPT_COPIES + surplus == self.chains.places.len() {
             self.chains.free_surplus = Vec::new();
-            self.chains.referrers.truncate(KEPT_COPIES);
-            self.chains.referrers.shrink_to_fit();
+            self.chains.places.truncate(KEPT_COPIES);
+            self.chains.places.shrink_to_fit();
         }
 
         for _ in 0..RELEASED_PER_VERSION {
@@ -382,15 +458,16 @@ impl BucketWriter {
 
     pub(super) fn copied_bytes(&self) -> usize {
         let chains = &self.chains;
-        (chains.referrers.len() - chains.free_kept.len() - chains.free_surplus.len()) * BUCKET_BYTES
+        (chains.places.len() - chains.free_kept.len() - chains.free_surplus.len())
+            * size_of::<Row<SLOTS>>()
     }
 
     pub(super) fn used_bytes(&self) -> usize {
-        self.len as usize * BUCKET_BYTES + self.copied_bytes()
+        self.len as usize * size_of::<Row<SLOTS>>() + self.copied_bytes()
     }
 
     pub(super) fn resident_bytes(&self) -> usize {
-        (self.len as usize + self.chains.resident_pages * PAGE_ITEMS) * BUCKET_BYTES
+        (self.len as usize + self.chains.resident_pages * PAGE_ITEMS) * size_of::<Row<SLOTS>>()
     }
 }
 
@@ -399,21 +476,21 @@ mod loom_tests {
     use super::*;
 
     /// Fills two slots with `word`, and returns the place of the copy.
-    fn write(writer: &mut BucketWriter, number: u32, version: u64, word: u64) -> Option<u32> {
+    fn write(writer: &mut RowWriter<2>, number: u32, version: u64, word: u64) -> Option<u32> {
         let mut copy = None;
-        let bucket = writer.make_mut(number, version, |place| copy = Some(place));
-        bucket.set_slot(0, word);
-        bucket.set_slot(1, word);
+        let row = writer.make_mut(number, version, |place| copy = Some(place));
+        row.set_slot(0, word);
+        row.set_slot(1, word);
         copy
     }
 
-    /// Reads bucket 0 in version 1, after `before` and concurrently with `during`.
-    fn check<T: 'static>(before: fn(&mut BucketWriter) -> T, during: fn(&mut BucketWriter, T)) {
+    /// Reads row 0 in version 1, after `before` and concurrently with `during`.
+    fn check<T: 'static>(before: fn(&mut RowWriter<2>) -> T, during: fn(&mut RowWriter<2>, T)) {
         loom::model(move || {
-            let table = BucketTable::new();
+            let table = RowTable::new();
             table.copies.reserve(2);
             table.serials.reserve(2);
-            let mut writer = BucketWriter::new(table.clone());
+            let mut writer = RowWriter::new(table.clone());
             for number in 0..2 {
                 writer.push(1);
                 write(&mut writer, number, 1, 10 + u64::from(number));
@@ -421,9 +498,7 @@ mod loom_tests {
             let prepared = before(&mut writer);
 
             let reader = loom::thread::spawn(move || {
-                table.read(table.current(0), 1, |bucket| {
-                    [bucket.slot(0), bucket.slot(1)]
-                })
+                table.read(table.current(0), 1, |row| [row.slot(0), row.slot(1)])
             });
             during(&mut writer, prepared);
 
@@ -449,7 +524,8 @@ mod loom_tests {
                 write(writer, 0, 3, 30).unwrap()
             },
             |writer, of_version_2| {
-                writer.free(of_version_2, 1);
+                writer.set_oldest(1);
+                writer.free(of_version_2);
                 assert_eq!(write(writer, 1, 4, 41), Some(of_version_2));
             },
         );
