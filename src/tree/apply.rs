@@ -4,27 +4,23 @@
 //! and change notifications on request.
 //!
 //! A transaction that is inconsistent with the state, such as an update of a missing node, is
-//! skipped whole, also on log replay. If the leader is faulty, every server skips it in the same
+//! skipped whole, also on log replay: a multi is [undone](super::undo). If the leader is faulty, every server skips it in the same
 //! way. If only this server does, its digest differs and `integrity` replaces it.
 
-use super::block::{NONE, NodeHeader};
-use super::children::{ChildChange, ChildStat};
-use super::digest::{PendingStats, StatItem};
-use super::heap::{Heap, HeapHandle};
-use super::nodes::{NodeLocation, ROOT, makes_parent_busy};
-use super::owner::{NodeOwner, is_session};
-use super::path::HashedPath;
+use super::block::NodeHeader;
+use super::children::ChildChange;
+use super::heap::Heap;
+use super::nodes::{NodeLocation, makes_parent_busy};
+use super::owner::is_session;
 use super::preconditions::{
     ApplyResult, EXISTS, MISSING, NO_SESSION, check_new_version, check_parent,
 };
-use super::reap::ReapKey;
 use super::records::Record;
 use super::removal::Removal;
 use super::session::{SessionRecord, native};
-use super::totals::SubtreeTotals;
-use super::view::MEMBERSHIP_VERSION;
-use super::view::TreeRoot;
-use super::{AclId, ChangePath, NodeRef, TreeState, TreeView, digest, path};
+use super::undo::ChangeRecord;
+use super::view::{MEMBERSHIP_VERSION, TreeRoot};
+use super::{AclId, ChangePath, TreeState, TreeView, digest, path};
 use falconer_wire::code::Code;
 use falconer_wire::record::{Stat, event};
 use falconer_wire::txn::{ArchivedAclRef, ArchivedChange, ArchivedOp, ArchivedTxn};
@@ -211,173 +207,19 @@ impl TreeState {
         (&mut self.heap, &mut self.view.root)
     }
 
+    /// Like [`TreeView::record`], without looking for an older version.
+    #[inline(always)]
+    pub(super) fn record(&self, number: u32) -> Record {
+        Record::newest(&self.heap, number)
+    }
+
     pub(super) fn locate_existing(&self, path: &str) -> Option<NodeLocation> {
         self.view.root.nodes.find(self.heap.mem(), path)
     }
-
-    /// `parent` is the number of the node's parent, or [`NONE`] if that is unknown.
-    pub(super) fn locate(&self, path: &ChangePath<'_>, parent: u32) -> Option<NodeLocation> {
-        match parent {
-            NONE => self
-                .root
-                .nodes
-                .find_keyed(self.heap.mem(), path.node.path, path.key),
-            _ => self
-                .root
-                .nodes
-                .find_child(self.heap.mem(), parent, path.name(), path.key),
-        }
-    }
-
-    /// Completes the work that changes have deferred. Call before using the digest or the reap
-    /// index.
-    #[inline]
-    pub fn settle(&mut self) {
-        self.close_parents();
-        self.digest_pending_stats();
-    }
-
-    fn digest_pending_stats(&mut self) {
-        let sum = self.pending_stats.take_sum();
-        self.digest_with(|all| all.wrapping_add(sum));
-    }
-
-    /// Removes the node's stat from the digest and the reap index. Call before changing the stat.
-    #[inline]
-    pub(super) fn before_stat_change(&mut self, node: HeapHandle, path: HashedPath<'_>) {
-        self.close_parent(self.node(node).node().number());
-        self.remove_stat(node, self.node(node).child_stat(), path.hash);
-    }
-
-    /// Reverses [`TreeState::before_stat_change`] after the stat has changed.
-    #[inline]
-    pub(super) fn after_stat_change(&mut self, node: HeapHandle, path: HashedPath<'_>) {
-        self.add_stat(node, self.node(node).child_stat(), path.hash);
-    }
-
-    #[inline(always)]
-    pub(super) fn remove_stat(&mut self, node: HeapHandle, children: ChildStat, path_hash: u64) {
-        if let Some((number, due)) =
-            self.queue_stat(node, children, path_hash, |pending| &mut pending.removed)
-        {
-            self.reap.remove(number, due);
-        }
-    }
-
-    #[inline(always)]
-    pub(super) fn add_stat(&mut self, node: HeapHandle, children: ChildStat, path_hash: u64) {
-        if let Some((number, due)) =
-            self.queue_stat(node, children, path_hash, |pending| &mut pending.added)
-        {
-            self.reap.insert(number, due);
-        }
-    }
-
-    /// Replaces the header and the data of the node at `path`, and updates all sums of data sizes.
-    /// Returns the growth in bytes.
-    #[inline]
-    pub(super) fn replace_data(
-        &mut self,
-        location: &mut NodeLocation,
-        path: &str,
-        fields: &NodeHeader,
-        data: Option<&[u8]>,
-    ) -> i64 {
-        let growth =
-            data.map_or(0, <[u8]>::len) as i64 - self.node(location.handle).data_bytes() as i64;
-        let (heap, root) = self.parts();
-        root.nodes.rewrite(heap, location, fields, Some(data));
-        root.data_bytes = root.data_bytes.wrapping_add_signed(growth);
-        if growth != 0 && fields.number != ROOT {
-            self.add_to_totals(
-                fields.parent,
-                SubtreeTotals {
-                    data_bytes: growth as u64,
-                    ..SubtreeTotals::default()
-                },
-                path,
-            );
-        }
-        growth
-    }
-
-    /// Adds the node's stat to one `list` of pending items, unless the digest is disabled. Returns
-    /// the node's entry in the reap index.
-    #[inline(always)]
-    fn queue_stat(
-        &mut self,
-        node: HeapHandle,
-        children: ChildStat,
-        path_hash: u64,
-        list: impl FnOnce(&mut PendingStats) -> &mut Vec<StatItem>,
-    ) -> Option<(u32, ReapKey)> {
-        if self.pending_stats.is_full() {
-            self.digest_pending_stats();
-        }
-        let node = self.view.node(node);
-        if self.view.digest().is_some() {
-            list(&mut self.pending_stats).push(node.unhashed_stat(path_hash, children));
-        }
-        due(&node, children)
-    }
-
-    #[inline]
-    pub(super) fn digest_with(&mut self, change: impl FnOnce(u128) -> u128) {
-        self.view.root.digest = self.view.root.digest.map(change);
-    }
-
-    /// Adds the node's new data to the digest. It takes the caller's `data`, because reading the
-    /// fresh copy would stall.
-    #[inline]
-    pub(super) fn digest_data(
-        &mut self,
-        location: NodeLocation,
-        path: HashedPath<'_>,
-        data: Option<&[u8]>,
-    ) {
-        if self.digest().is_some() {
-            let item = digest::data_item(path, data);
-            if data.is_some_and(|data| data.len() >= digest::LONG_DATA_BYTES) {
-                self.long_data.insert((location.key, path.hash), item);
-            }
-            self.digest_with(|all| all.wrapping_add(item));
-        }
-    }
-
-    /// Removes the node's data from the digest. Call before replacing or deleting the data.
-    #[inline]
-    pub(super) fn undigest_data(&mut self, location: NodeLocation, path: HashedPath<'_>) {
-        if self.digest().is_some() {
-            let node = self.view.node(location.handle);
-            let is_long = node.data_bytes() >= digest::LONG_DATA_BYTES;
-            let known = if is_long {
-                self.long_data.remove(&(location.key, path.hash))
-            } else {
-                None
-            };
-            let item = known.unwrap_or_else(|| node.data_item(path));
-            self.digest_with(|all| all.wrapping_sub(item));
-        }
-    }
-}
-
-/// Returns the node's entry in the reap index. A node with children has none.
-#[inline]
-fn due(node: &NodeRef<'_>, children: ChildStat) -> Option<(u32, ReapKey)> {
-    if children.count > 0 || node.owner() == 0 {
-        return None;
-    }
-    let due = ReapKey::of(
-        NodeOwner::of(node.owner()),
-        children.creates,
-        node.ctime_ms(),
-        node.mtime_ms(),
-    )?;
-    Some((node.node().number(), due))
 }
 
 impl<'t> TxnApplier<'_, '_, 't> {
-    fn txn(&mut self, txn: &'t ArchivedTxn<'t>, paths: &mut [ChangePath<'t>]) -> ApplyResult<()> {
+    fn txn(&mut self, txn: &'t ArchivedTxn<'t>, paths: &[ChangePath<'t>]) -> ApplyResult<()> {
         let id = txn.session.to_native();
         match &txn.op {
             // A single change checks its own preconditions before it has any effect.
@@ -386,7 +228,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
                 ([change], _) => self.change(change, &ChangePath::of(self.state, change))?,
                 (changes, []) => self.multi(
                     changes,
-                    &mut Vec::from_iter(
+                    &Vec::from_iter(
                         changes
                             .iter()
                             .map(|change| ChangePath::of(self.state, change)),
@@ -452,13 +294,19 @@ impl<'t> TxnApplier<'_, '_, 't> {
     fn multi(
         &mut self,
         changes: &'t [ArchivedChange<'t>],
-        paths: &mut [ChangePath<'t>],
+        paths: &[ChangePath<'t>],
     ) -> ApplyResult<()> {
-        self.state.check_multi(changes, paths)?;
+        self.state.record_changes();
         for (index, change) in changes.iter().enumerate() {
             self.state.prefetch_in_multi(paths, index);
-            self.change(change, &paths[index])?;
+            if let Err(why) = self.change(change, &paths[index]) {
+                self.state.undo_changes();
+                self.out.results.clear();
+                self.out.changes.clear();
+                return Err(why);
+            }
         }
+        self.state.keep_changes();
         Ok(())
     }
 
@@ -535,8 +383,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
                 self.result(|_| OpResult::Deleted);
             }
             skipped @ ArchivedChange::CreateSkipped { .. } if skipped.starts_counting_sets() => {
-                let (heap, root) = self.state.parts();
-                root.child_sets.set_counting(heap, true);
+                self.state.start_counting_sets();
                 self.result(|_| OpResult::Checked);
             }
             ArchivedChange::Check
@@ -555,14 +402,14 @@ impl<'t> TxnApplier<'_, '_, 't> {
     }
 
     #[inline]
-    pub(super) fn find(&mut self, path: &ChangePath<'_>) -> ApplyResult<NodeLocation> {
+    pub(super) fn find(&self, path: &ChangePath<'_>) -> ApplyResult<NodeLocation> {
         if !path.handle.is_none() {
             return Ok(NodeLocation {
                 handle: path.handle,
                 key: path.key,
             });
         }
-        self.state.locate(path, path.parent_number).ok_or(MISSING)
+        self.state.locate(path).ok_or(MISSING)
     }
 
     fn intern(&mut self, acl: &ArchivedAclOption<'t>) -> AclId {
@@ -585,48 +432,51 @@ impl<'t> TxnApplier<'_, '_, 't> {
         owner: i64,
         parent_creates: u32,
     ) -> ApplyResult<NodeLocation> {
-        let hashed @ HashedPath { path, .. } = target.node;
-        let name = target.name();
+        let path = target.node.path;
         let (parent, record) = self.parent_of_new(target)?;
-        let session = is_session(owner).then(|| self.session(owner)).transpose()?;
+        if is_session(owner) {
+            self.session(owner)?;
+        }
         let parent_node = self.state.node(record.node);
         let parent_acl = parent_node.acl_id();
-        let creates = record.children.stat().creates;
-        check_parent(is_session(parent_node.owner()), creates, parent_creates)?;
+        let siblings = record.children.stat();
+        check_parent(
+            is_session(parent_node.owner()),
+            siblings.creates,
+            parent_creates,
+        )?;
         // The last check, after which the create cannot fail.
-        if self.state.locate(target, parent).is_some() {
+        let nodes = &self.state.root.nodes;
+        if nodes
+            .find_child(self.state.heap.mem(), parent, target.name(), target.key)
+            .is_some()
+        {
             return Err(EXISTS);
         }
 
         self.state.open_parent(parent, &record, target.parent);
-        self.state
-            .change_child((parent, record), name, ChildChange::Create, self.zxid);
+        self.state.change_child(
+            (parent, record),
+            target.name(),
+            ChildChange::Create,
+            self.zxid,
+        );
+        if makes_parent_busy(parent_creates) {
+            let (heap, root) = self.state.parts();
+            root.nodes.store_path(heap, record.node, target.parent.path);
+        }
 
-        let data_bytes = data.map_or(0, <[u8]>::len);
         let acl = self.intern(acl);
         let fields = NodeHeader {
             owner,
             ..NodeHeader::of(self.zxid, self.time_ms, acl.0, parent)
         };
-        let (heap, root) = self.state.parts();
-        let location = root.nodes.create(heap, target.key, &fields, name, data);
-        root.data_bytes += (path.len() + data_bytes) as u64;
-        if makes_parent_busy(parent_creates) {
-            root.nodes.store_path(heap, record.node, target.parent.path);
-        }
+        let location = self.state.add_node(target, &fields, data);
+        self.state.undo.push(ChangeRecord::Created {
+            node: location.handle,
+            parent: siblings.into(),
+        });
 
-        let totals = SubtreeTotals::of_node(path, data_bytes);
-        self.state.add_to_totals(parent, totals, path);
-        self.state
-            .add_stat(location.handle, ChildStat::none(self.zxid), hashed.hash);
-        self.state.digest_data(location, hashed, data);
-        if let Some(session) = session {
-            let number = self.state.node(location.handle).node().number();
-            let (heap, root) = self.state.parts();
-            root.ephemeral_count += 1;
-            root.sessions.own(heap, owner, session, number, path);
-        }
-        self.state.view.quotas.node_created(path);
         if self.want.paths {
             self.out.changes.push(NodeChange {
                 kind: ChangeKind::Created,
@@ -636,6 +486,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
             });
         }
         self.state.recount(location, path);
+        let data_bytes = data.map_or(0, <[u8]>::len);
         self.state.count_in_quota(path, 1, data_bytes as i64);
         self.locate_after_quota_update(location, path)
     }
@@ -644,15 +495,15 @@ impl<'t> TxnApplier<'_, '_, 't> {
     /// clients cannot observe.
     #[inline]
     fn parent_of_new(&mut self, path: &ChangePath<'_>) -> ApplyResult<(u32, Record)> {
-        let mut number = path.parent_number;
-        if number == NONE {
-            if let Some(found) = self.state.guessed_parent(path) {
-                return Ok(found);
-            }
-            let mut location = self.find(&ChangePath::of_node(self.state, path.parent.path))?;
-            let (heap, root) = self.state.parts();
-            number = root.nodes.number(heap, &mut location);
+        if let Some(found) = self.state.guessed_parent(path) {
+            return Ok(found);
         }
+        let mut location = self
+            .state
+            .locate_existing(path.parent.path)
+            .ok_or(MISSING)?;
+        let (heap, root) = self.state.parts();
+        let number = root.nodes.number(heap, &mut location);
         Ok((number, self.state.record(number)))
     }
 
@@ -678,10 +529,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
         version: i32,
     ) -> ApplyResult<NodeLocation> {
         let path = target.node.path;
-        let hashed = target.node;
         let mut location = self.find(target)?;
-        self.state.before_stat_change(location.handle, hashed);
-        self.state.undigest_data(location, hashed);
         let node = self.state.node(location.handle).node();
         let fields = NodeHeader {
             mzxid: self.zxid,
@@ -689,24 +537,12 @@ impl<'t> TxnApplier<'_, '_, 't> {
             version,
             ..node.fields()
         };
-        let growth = self.state.replace_data(&mut location, path, &fields, data);
-        self.state.digest_data(location, hashed, data);
-        self.state.after_stat_change(location.handle, hashed);
-        let (heap, root) = self.state.parts();
-        // A snapshot has counts only for nodes that have had a child created. The children of
-        // `/zookeeper` exist from the start.
-        if root.child_sets.is_counting
-            && root
-                .nodes
-                .record(heap.mem(), fields.parent)
-                .children
-                .stat()
-                .creates
-                != 0
-        {
-            root.child_sets.add(heap, fields.parent, 1);
-        }
+        let growth = self
+            .state
+            .update_node(&mut location, target.node, &fields, data);
+        self.state.count_child_set(fields.parent);
         if makes_parent_busy(version as u32) {
+            let (heap, root) = self.state.parts();
             root.nodes.store_path(
                 heap,
                 root.nodes.numbered(heap.mem(), fields.parent),
@@ -736,6 +572,9 @@ impl<'t> TxnApplier<'_, '_, 't> {
         let hashed = target.node;
         let mut location = self.find(target)?;
         let acl = self.intern(acl);
+        self.state.undo.push(ChangeRecord::Updated {
+            node: location.handle,
+        });
         self.state.before_stat_change(location.handle, hashed);
         let fields = self.state.node(location.handle).node().fields();
         let (heap, root) = self.state.parts();

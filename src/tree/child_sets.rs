@@ -5,8 +5,10 @@
 //! replay has the same counts. They are kept beside the nodes, and a tree that does not count pays
 //! one branch. The digest does not cover them.
 
+use super::TreeState;
 use super::heap::{Heap, HeapRef};
 use super::ordered::HeapBTree;
+use super::undo::ChangeRecord;
 
 /// How often the data of a child has been set, by the number of the parent.
 #[derive(Clone, Copy, Default)]
@@ -62,6 +64,42 @@ impl ChildSets {
             })
         {
             self.counts.make_path_mut(heap, &parent.to_be_bytes());
+        }
+    }
+}
+
+impl TreeState {
+    pub(super) fn start_counting_sets(&mut self) {
+        if !self.counts_child_sets() {
+            self.undo.push(ChangeRecord::StartedCountingSets);
+            let (heap, root) = self.parts();
+            root.child_sets.set_counting(heap, true);
+        }
+    }
+
+    /// Counts that the data of a child of `parent` is set.
+    #[inline]
+    pub(super) fn count_child_set(&mut self, parent: u32) {
+        // A snapshot has counts only for nodes that have had a child created. The children of
+        // `/zookeeper` exist from the start.
+        if self.counts_child_sets() && self.record(parent).children.stat().creates != 0 {
+            self.record_child_sets(parent);
+            let (heap, root) = self.parts();
+            root.child_sets.add(heap, parent, 1);
+        }
+    }
+
+    /// Call when a parent is removed.
+    pub(super) fn forget_child_sets(&mut self, parent: u32) {
+        self.record_child_sets(parent);
+        let (heap, root) = self.parts();
+        root.child_sets.remove(heap, parent);
+    }
+
+    fn record_child_sets(&mut self, parent: u32) {
+        if self.undo.is_open() {
+            let sets = self.root.child_sets.of(self.heap.mem(), parent);
+            self.undo.push(ChangeRecord::CountedSets { parent, sets });
         }
     }
 }

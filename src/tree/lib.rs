@@ -15,6 +15,7 @@
 //! decisions, and an inconsistent change is skipped. Prepare also enforces permissions, versions
 //! and quotas; this module only tracks quota usage.
 
+mod accounts;
 mod acl;
 mod apply;
 mod block;
@@ -29,7 +30,6 @@ pub mod id_map;
 pub mod index;
 #[cfg(test)]
 mod model;
-mod multi;
 pub mod networks;
 mod nodes;
 mod ordered;
@@ -55,6 +55,7 @@ pub mod snapshot;
 #[cfg(test)]
 mod tests;
 mod totals;
+mod undo;
 mod versions;
 mod view;
 mod walk;
@@ -62,7 +63,7 @@ mod walk;
 pub use acl::{AclId, PERMS_ALL};
 pub use apply::{ApplyOptions, ApplyOutput, ChangeKind, NodeChange, OpResult};
 pub use flip::BitFlip;
-pub use heap::{PrefaultTask, set_huge_pages, set_prefaulter};
+pub use heap::{PrefaultTask, set_huge_pages, set_numa_node, set_prefaulter};
 pub use hints::NodeHints;
 pub use path_index::TOGETHER as PREFETCHED_TOGETHER;
 pub use prefetch::TxnPrefetcher;
@@ -108,6 +109,7 @@ pub struct TreeState {
     totals_writer: totals::TotalsWriter,
     pending_stats: digest::PendingStats,
     logged_parents: children::LoggedParents,
+    undo: undo::UndoLog,
     /// By server id: the disk that was admitted last, and the zxid of its first admission.
     /// Snapshots do not include this.
     admissions: BTreeMap<u16, (u128, Zxid)>,
@@ -175,7 +177,11 @@ impl TreeState {
         self.set_children(number, ChildList::new(names, stat));
 
         if path != path::ROOT {
-            self.add_to_totals(header.parent, SubtreeTotals::of_node(path, 0), path);
+            self.add_to_totals(
+                header.parent,
+                SubtreeTotals::of_node(path, 0),
+                path::levels(path),
+            );
         }
         number
     }
@@ -217,6 +223,7 @@ impl TreeState {
             totals_writer: Default::default(),
             pending_stats: Default::default(),
             logged_parents: Default::default(),
+            undo: Default::default(),
             admissions: BTreeMap::new(),
         }
     }

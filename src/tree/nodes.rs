@@ -119,15 +119,15 @@ impl NodeStore {
         self.index.prefetch(mem, keys)
     }
 
+    /// Prefetches what creating nodes with these keys needs of the index.
+    pub(super) fn prefetch_absent(&self, mem: HeapRef<'_>, keys: &[u64]) {
+        self.index.prefetch_absent(mem, keys);
+    }
+
     /// Like [`NodeStore::prefetch`], for a version that many later ones have replaced.
     pub(super) fn prefetch_old(&self, mem: HeapRef<'_>, keys: &[u64]) -> [HeapHandle; TOGETHER] {
         self.index.prefetch_copies(mem, keys);
         self.index.prefetch(mem, keys)
-    }
-
-    #[inline]
-    pub(super) fn prefetch_bucket(&self, mem: HeapRef<'_>, key: u64) {
-        self.index.prefetch_bucket(mem, key);
     }
 
     /// Returns whether the tree has too many parents to keep them in the CPU cache.
@@ -375,7 +375,8 @@ impl NodeStore {
         self.index.fill(heap, entries);
     }
 
-    /// Stores and indexes a node. The caller must add it to its parent's children and totals.
+    /// Stores and indexes a node. The caller must add it to its parent's children and totals. A
+    /// node that has a number already gets that record back.
     #[inline(always)]
     pub(super) fn create(
         &mut self,
@@ -386,7 +387,9 @@ impl NodeStore {
         data: Option<&[u8]>,
     ) -> NodeLocation {
         let handle = NodeBlock::store(heap, fields, name, data);
-        if fields.owner != 0 {
+        if fields.number != NONE {
+            self.change_record(heap, fields.number, |record| record.node = handle);
+        } else if fields.owner != 0 {
             let number = self.add_record(heap, handle, fields);
             NodeBlock::set_number(heap, handle, number);
         }
@@ -521,11 +524,11 @@ impl NodeStore {
     #[inline]
     pub(super) fn remove(&mut self, heap: &mut Heap, location: NodeLocation, number: u32) {
         if number != NONE {
-            self.record(heap.mem(), number).children.clear(heap);
-            // Deferred totals still need the parent.
+            let children = self.record(heap.mem(), number).children.cleared(heap);
+            // Deferred totals still need the parent, and undoing needs the rest.
             self.change_record(heap, number, |record| {
                 record.node = HeapHandle::NONE;
-                record.children = Default::default();
+                record.children = children;
             });
         }
         self.index.remove(heap, location.key, location.handle);

@@ -76,6 +76,23 @@ fn overflow_entries(mem: HeapRef<'_>, list: HeapHandle) -> &[u64] {
     &words[1..][..words[0] as usize]
 }
 
+/// Appends an entry to an overflow list, and returns the list, which may have moved.
+fn push_overflow(heap: &mut Heap, list: HeapHandle, entry: u64) -> HeapHandle {
+    let len = overflow_entries(heap.mem(), list).len() + 1;
+    let used = 8 * len;
+    let list = heap.splice(list, used, used..used, 8, 1 + len);
+
+    let words = heap.words_mut(list);
+    words[0] = len as u64;
+    words[len] = entry;
+    list
+}
+
+/// Returns the bucket that splits when the one with this number is added.
+fn split_for(added: u32) -> u32 {
+    added >> 1 >> added.trailing_zeros()
+}
+
 impl PathIndex {
     pub(super) fn new(heap: &mut Heap) -> PathIndex {
         let mut index = PathIndex {
@@ -274,17 +291,27 @@ impl PathIndex {
         nodes
     }
 
-    /// Prefetches the bucket for `hash`.
-    #[inline]
-    pub(super) fn prefetch_bucket(&self, mem: HeapRef<'_>, hash: u64) {
-        self.bucket(mem, hash).prefetch();
+    /// Prefetches the buckets and overflow lists for hashes that are expected to be absent. Only
+    /// the writer may call this.
+    pub(super) fn prefetch_absent(&self, mem: HeapRef<'_>, hashes: &[u64]) {
+        let buckets = hashes.iter().map(|hash| self.bucket(mem, *hash));
+        let buckets: SmallVec<&Bucket, { 2 * TOGETHER }> = buckets.collect();
+        for bucket in &buckets {
+            bucket.prefetch();
+        }
+        for bucket in buckets {
+            let (_, overflow) = shape(bucket);
+            if !overflow.is_none() {
+                mem.prefetch(overflow, 2);
+            }
+        }
     }
 
     /// Call before [`PathIndex::prefetch`] in an old version. Its buckets are then mostly copies,
     /// each of which would be a cache miss of its own.
     pub(super) fn prefetch_copies(&self, mem: HeapRef<'_>, hashes: &[u64]) {
         for hash in hashes {
-            self.prefetch_bucket(mem, *hash);
+            self.bucket(mem, *hash).prefetch();
         }
         for hash in hashes {
             mem.buckets()
@@ -337,7 +364,7 @@ impl PathIndex {
         self.add_bucket(heap);
 
         let mut upper = Entries::new();
-        self.rewrite(heap, added >> 1 >> added.trailing_zeros(), |entries| {
+        self.rewrite(heap, split_for(added), |entries| {
             upper.extend(
                 entries
                     .iter()
@@ -347,6 +374,13 @@ impl PathIndex {
             entries.retain(|entry| *entry & upper_bit == 0);
         });
         self.store(heap, added, &upper);
+
+        // The next splits are a few inserts away, and their buckets are scattered.
+        let mem = heap.mem();
+        let [next, later] = [1, 2].map(|ahead| mem.buckets().current(split_for(added + ahead)));
+        let (_, overflow) = shape(next);
+        mem.prefetch(overflow, 2);
+        later.prefetch();
     }
 
     pub(super) fn insert(&mut self, heap: &mut Heap, hash: u64, node: HeapHandle) {
@@ -357,6 +391,10 @@ impl PathIndex {
         if len < SLOTS {
             bucket.set_slot(len, entry(hash, node));
             bucket.set_len(len + 1);
+        } else if len == OVERFLOWS {
+            let (_, list) = shape(&bucket);
+            let list = push_overflow(heap, list, entry(hash, node));
+            heap.bucket_mut(number).set_slot(LAST_SLOT, list.bits());
         } else {
             self.rewrite(heap, number, |entries| entries.push(entry(hash, node)));
         }

@@ -1,7 +1,4 @@
 //! The conditions under which a change is consistent with the tree.
-//!
-//! `apply` checks them for a single change as it finds the nodes. `multi` checks them for all
-//! changes of a multi before it applies any.
 
 use super::path;
 use super::view::MEMBERSHIP_VERSION;

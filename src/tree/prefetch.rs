@@ -231,8 +231,27 @@ impl TreeState {
         for path in &with_parent {
             self.parent_numbers.prefetch(path.parent);
         }
+
+        let mut new_keys = SmallVec::<u64, GROUP_CHANGES>::new();
+        let mut existing = SmallVec::<&ChangePath<'_>, GROUP_CHANGES>::new();
         for path in paths {
-            nodes.prefetch_bucket(mem, path.key);
+            if path.is_create {
+                new_keys.push(path.key);
+            } else {
+                existing.push(path);
+            }
+        }
+        nodes.prefetch_absent(mem, &new_keys);
+
+        // Only the block of a node leads to its parent, unless the change deletes it.
+        let mut updated = SmallVec::<HeapHandle, GROUP_CHANGES>::new();
+        for group in existing.chunks(TOGETHER) {
+            let keys: SmallVec<u64, TOGETHER> = group.iter().map(|path| path.key).collect();
+            for (path, node) in group.iter().zip(nodes.prefetch(mem, &keys)) {
+                if !path.has_parent() {
+                    updated.push(node);
+                }
+            }
         }
 
         let mut parents = SmallVec::<(u32, &str), GROUP_CHANGES>::new();
@@ -241,18 +260,6 @@ impl TreeState {
             Some((number, path.name()))
         }));
         nodes.prefetch_records(mem, parents.iter().map(|(number, _)| *number));
-
-        // Only the block of a node leads to its parent, unless the change creates or deletes it.
-        let mut updated = SmallVec::<HeapHandle, GROUP_CHANGES>::new();
-        for group in paths.chunks(TOGETHER) {
-            let keys: SmallVec<u64, TOGETHER> = group.iter().map(|path| path.key).collect();
-            let found = group.iter().zip(nodes.prefetch(mem, &keys));
-            updated.extend(
-                found
-                    .filter(|(path, _)| !path.has_parent())
-                    .map(|(_, node)| node),
-            );
-        }
 
         for (number, name) in parents {
             let record = self.record(number);

@@ -92,11 +92,18 @@ impl Record {
         ]
     }
 
-    /// Stores the record with this number, if it has changed only by appends to its log.
+    /// Returns the record in the version being built.
     #[inline(always)]
-    pub(super) fn share_log_growth(&self, heap: &mut Heap, number: u32) {
+    pub(super) fn newest(heap: &Heap, number: u32) -> Record {
+        Record::load(heap.mem().records().current(number))
+    }
+
+    /// Stores the record, if it has changed only by appends to its log.
+    #[inline(always)]
+    pub(super) fn share_log_growth(&self, row: &RecordRow) {
         let words = self.words();
-        heap.share_in_record(number, [PZXID, LINKS_HIGH].map(|slot| (slot, words[slot])));
+        row.share(PZXID, words[PZXID]);
+        row.share(LINKS_HIGH, words[LINKS_HIGH]);
     }
 }
 
@@ -174,5 +181,39 @@ impl RecordTable {
         self.end = self.end.max(number + 1);
         self.change(heap, number, |stored| *stored = record);
         number
+    }
+}
+
+#[cfg(all(test, feature = "loom"))]
+mod loom_tests {
+    use super::*;
+
+    /// Returns a record whose log has this many creates, with the zxids from 1.
+    fn with_log(creates: u8) -> Record {
+        let children = ChildList::load(StoredChildList {
+            object: HeapHandle::NONE,
+            log_extent: u32::from_le_bytes([1, creates, 0, 0]),
+            stat: ChildStat::none(Zxid(creates.into())),
+        });
+        Record {
+            children,
+            ..Record::default()
+        }
+    }
+
+    #[test]
+    fn loom_a_pzxid_is_never_older_than_the_extent_of_its_log() {
+        loom::model(|| {
+            let row = loom::sync::Arc::new(RecordRow::default());
+            let shared = row.clone();
+            let reader = loom::thread::spawn(move || Record::load(&shared).children.stat());
+
+            for creates in 1..=2 {
+                with_log(creates).share_log_growth(&row);
+            }
+
+            let stat = reader.join().unwrap();
+            assert!(stat.pzxid.0 >= stat.creates.into());
+        });
     }
 }

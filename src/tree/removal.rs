@@ -5,19 +5,19 @@
 //! deletion depends only on the paths, never on memory layout, so every server fires events in the
 //! same order.
 
+use super::ChangePath;
+use super::accounts::RemovedNode;
 use super::apply::{ChangeKind, NodeChange, TxnApplier};
-use super::block::NONE;
-use super::children::ChildStat;
+use super::children::{ChildChange, ChildStat};
 use super::nodes::{NodeLocation, ROOT};
-use super::owner::NodeOwner;
 use super::path::{self, HashedPath};
 use super::path_index::TOGETHER;
 use super::preconditions::{ApplyResult, HAS_CHILDREN, check_deletable};
 use super::quota::{self, PendingQuotaUsage};
+use super::records::Record;
 use super::session::OwnedEphemeral;
 use super::totals::SubtreeTotals;
-use super::{ChangePath, TreeState};
-use falconer_wire::zxid::Zxid;
+use super::undo::ChangeRecord;
 use smallvec::SmallVec;
 use std::borrow::Cow;
 
@@ -66,19 +66,20 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         if children.count > 0 {
             return Err(HAS_CHILDREN);
         }
-        let gone = self.remove_found(
-            path.node.hash,
-            Cow::Borrowed(path.node.path),
-            location,
-            children,
-        );
-        self.step.state.unlink(
-            parent,
-            path.parent,
-            std::iter::once(path.node.path),
-            gone,
+
+        let record = self.step.state.record(parent);
+        let shown = Cow::Borrowed(path.node.path);
+        let removed = self.remove_found(path.node.hash, shown, location, children, &record);
+
+        let state = &mut *self.step.state;
+        state.open_parent(parent, &record, path.parent);
+        state.change_child(
+            (parent, record),
+            path.name(),
+            ChildChange::Delete,
             self.step.zxid,
         );
+        state.add_to_totals(parent, removed.totals.negated(), removed.levels);
         self.finish();
         Ok(())
     }
@@ -118,6 +119,13 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
                 ..target
             });
             self.pending[from..].reverse();
+
+            // The descendants are subtracted only from the top's ancestors, and the record may be
+            // restored.
+            let (heap, root) = self.step.state.parts();
+            root.nodes.change_record(heap, parent, |record| {
+                record.below = SubtreeTotals::default()
+            });
         }
         self.unlink_siblings(parent, top.parent, 1, gone);
         self.finish();
@@ -210,8 +218,12 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
 
     /// Removes a node that has no children left, without unlinking it from its parent.
     fn remove_node(&mut self, path: String, location: NodeLocation) -> SubtreeTotals {
-        let children = self.step.state.node(location.handle).child_stat();
-        self.remove_found(path::hash(&path), Cow::Owned(path), location, children)
+        let node = self.step.state.node(location.handle);
+        let children = node.child_stat();
+        let parent = self.step.state.record(node.node().parent());
+        let hash = path::hash(&path);
+        let removed = self.remove_found(hash, Cow::Owned(path), location, children, &parent);
+        removed.totals
     }
 
     #[inline(always)]
@@ -221,48 +233,34 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         path: Cow<'t, str>,
         location: NodeLocation,
         children: ChildStat,
-    ) -> SubtreeTotals {
+        parent: &Record,
+    ) -> RemovedNode {
         let state = &mut *self.step.state;
-        let hashed = HashedPath { path: &path, hash };
         let node = state.node(location.handle);
         let acl = node.acl_id();
-        let parent_acl = node.parent().acl_id();
-        let number = node.node().number();
-        let gone = SubtreeTotals::of_node(&path, node.data_bytes());
-        let owner = NodeOwner::of(node.owner());
-        if let NodeOwner::Session(session) = owner {
-            state.view.root.ephemeral_count -= 1;
-            if !self.ends_session {
-                self.owned.push(OwnedEphemeral {
-                    session,
-                    number,
-                    weight: gone.weight,
-                });
-            }
-        } else if number != NONE {
-            state.close_parent(number);
-            state.view.root.child_sets.remove(&mut state.heap, number);
+        let parent_acl = state.node(parent.node).acl_id();
+        state.undo.push(ChangeRecord::Removed {
+            node: location.handle,
+            parent: parent.children.stat().into(),
+        });
+
+        let removed = state.remove_node(HashedPath { path: &path, hash }, location, children);
+        if let Some(owned) = removed.owned.filter(|_| !self.ends_session) {
+            self.owned.push(owned);
         }
-        state.remove_stat(location.handle, children, hash);
-        state.undigest_data(location, hashed);
-        let (heap, root) = state.parts();
-        root.nodes.remove(heap, location, number);
-        root.data_bytes -= path.len() as u64 + gone.data_bytes;
-        if owner.is_session() {
-            heap.free_record(number);
-        } else if number != NONE {
-            state.release_number(number);
-        }
-        state.acls.drop_ref(acl);
-        state.view.quotas.node_deleted(&path);
-        state.count_later(&mut self.uncounted, &path, -1, -(gone.data_bytes as i64));
+        state.count_later(
+            &mut self.uncounted,
+            &path,
+            -1,
+            -(removed.totals.data_bytes as i64),
+        );
         self.step.out.changes.push(NodeChange {
             kind: ChangeKind::Deleted,
             path,
             acl,
             parent_acl,
         });
-        gone
+        removed
     }
 
     /// Unlinks the last `siblings` deleted nodes from `parent`. `gone` totals them and their
@@ -278,13 +276,17 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
             state, out, zxid, ..
         } = self.step;
         let siblings = &out.changes[out.changes.len() - siblings..];
-        state.unlink(
-            parent,
-            above,
-            siblings.iter().map(|sibling| &*sibling.path),
-            gone,
-            *zxid,
-        );
+        let name_at = if parent == ROOT {
+            1
+        } else {
+            above.path.len() + 1
+        };
+        let names = siblings.iter().map(|sibling| &sibling.path[name_at..]);
+
+        let record = state.record(parent);
+        state.open_parent(parent, &record, above);
+        state.remove_children((parent, record), names, *zxid);
+        state.add_to_totals(parent, gone.negated(), path::levels(&siblings[0].path));
     }
 
     #[inline(always)]
@@ -297,30 +299,5 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         if !self.step.want.paths {
             self.step.out.changes.clear();
         }
-    }
-}
-
-impl TreeState {
-    /// Takes the deleted nodes at `paths` out of the children and the totals of `parent`.
-    #[inline]
-    fn unlink<'n>(
-        &mut self,
-        parent: u32,
-        above: HashedPath<'_>,
-        paths: impl ExactSizeIterator<Item = &'n str> + Clone,
-        gone: SubtreeTotals,
-        zxid: Zxid,
-    ) {
-        let record = self.record(parent);
-        self.open_parent(parent, &record, above);
-
-        let name_at = if parent == ROOT {
-            1
-        } else {
-            above.path.len() + 1
-        };
-        let first = paths.clone().next().expect("a node was deleted");
-        self.remove_children((parent, record), paths.map(|path| &path[name_at..]), zxid);
-        self.add_to_totals(parent, gone.negated(), first);
     }
 }

@@ -1,9 +1,7 @@
-//! Splits and hashes the path of a change once, for prefetching, for the check of its multi and for
-//! applying it.
+//! Splits and hashes the path of a change once, for prefetching and for applying it.
 
-use super::block::NONE;
 use super::heap::HeapHandle;
-use super::nodes::ROOT;
+use super::nodes::{NodeLocation, ROOT};
 use super::path::{self, HashedPath};
 use super::records::Record;
 use super::{NodeRef, TreeState, TreeView};
@@ -22,8 +20,7 @@ pub struct ChangePath<'t> {
     pub(super) key: u64,
     /// Empty unless the change creates or deletes a node that can have a parent.
     pub(super) parent: HashedPath<'t>,
-    /// The parent's number, once the path is verified. Otherwise [`NONE`].
-    pub(super) parent_number: u32,
+    pub(super) is_create: bool,
     /// The node's block, if it was looked up and nothing has changed since.
     pub(super) handle: HeapHandle,
 }
@@ -33,7 +30,7 @@ impl<'t> ChangePath<'t> {
         node: HashedPath::EMPTY,
         key: 0,
         parent: HashedPath::EMPTY,
-        parent_number: NONE,
+        is_create: false,
         handle: HeapHandle::NONE,
     };
 
@@ -65,6 +62,7 @@ impl<'t> ChangePath<'t> {
         };
         ChangePath {
             parent: parent.map_or(HashedPath::EMPTY, HashedPath::of),
+            is_create: matches!(change, ArchivedChange::Create { .. }),
             ..ChangePath::of_node(view, path)
         }
     }
@@ -132,10 +130,17 @@ impl ParentNumbers {
 }
 
 impl TreeState {
+    #[inline]
+    pub(super) fn locate(&self, path: &ChangePath<'_>) -> Option<NodeLocation> {
+        self.root
+            .nodes
+            .find_keyed(self.heap.mem(), path.node.path, path.key)
+    }
+
     /// Returns the node of the change that is applied next, which then needs no lookup.
     #[inline]
     pub fn find_changed(&self, path: &mut ChangePath<'_>) -> Option<NodeRef<'_>> {
-        path.handle = self.locate(path, NONE)?.handle;
+        path.handle = self.locate(path)?.handle;
         Some(self.node(path.handle))
     }
 

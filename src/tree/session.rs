@@ -5,7 +5,6 @@
 
 use super::heap::{Heap, HeapHandle, HeapRef};
 use super::ordered::HeapBTree;
-use super::path;
 use falconer_wire::txn::{ArchivedOrigin, Origin};
 
 const WORDS: usize = 8;
@@ -42,7 +41,7 @@ impl SessionRecord {
         self.node_count as usize
     }
 
-    /// Returns the total [`path::weight`] of the session's ephemeral nodes.
+    /// Returns the total [`super::path::weight`] of the session's ephemeral nodes.
     pub fn ephemeral_weight(&self) -> usize {
         self.weight as usize
     }
@@ -202,17 +201,11 @@ impl SessionStore {
     }
 
     /// Adds the node with this number to the session's ephemeral nodes.
-    pub(super) fn own(
-        &mut self,
-        heap: &mut Heap,
-        id: i64,
-        mut session: SessionRecord,
-        number: u32,
-        path: &str,
-    ) {
+    pub(super) fn own(&mut self, heap: &mut Heap, id: i64, number: u32, weight: u32) {
+        let mut session = self.get(heap.mem(), id).expect("the session exists");
         session.nodes.insert(heap, &number.to_be_bytes(), 0);
         session.node_count += 1;
-        session.weight = session.weight.wrapping_add(path::weight(path));
+        session.weight = session.weight.wrapping_add(weight);
         self.put(heap, id, &session);
     }
 
@@ -236,6 +229,7 @@ impl SessionStore {
 }
 
 /// An ephemeral node as its session tracks it.
+#[derive(Clone, Copy)]
 pub(super) struct OwnedEphemeral {
     pub session: i64,
     pub number: u32,

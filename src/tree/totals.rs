@@ -16,6 +16,8 @@ use std::sync::{Arc, OnceLock};
 const CHANGES_MAX: usize = 4096;
 const VERSIONS_MAX: usize = 128;
 const ANCESTORS_MAX: usize = 8 * CHANGES_MAX;
+/// The table of records never shrinks, so only one number in this many may wait to be reused.
+const NUMBERS_PER_WAITING: usize = if cfg!(test) { 2 } else { 32 };
 /// The records that are prefetched at once.
 const ADDED_TOGETHER: usize = 64;
 
@@ -31,9 +33,14 @@ pub(super) struct SubtreeTotals {
 impl SubtreeTotals {
     #[inline]
     pub(super) fn of_node(path: &str, data_bytes: usize) -> SubtreeTotals {
+        SubtreeTotals::of_node_at(path, path::levels(path), data_bytes)
+    }
+
+    #[inline]
+    pub(super) fn of_node_at(path: &str, levels: usize, data_bytes: usize) -> SubtreeTotals {
         SubtreeTotals {
             nodes: 1,
-            weight: path::weight(path),
+            weight: path::weight_at(path, levels),
             data_bytes: data_bytes as u64,
         }
     }
@@ -165,10 +172,10 @@ impl TreeView {
 }
 
 impl TreeState {
-    /// Adds `totals` to those of all ancestors of the node at `path`. `parent` is the number of the
-    /// nearest.
+    /// Adds `totals` to those of all ancestors of a node whose path has `levels`. `parent` is the
+    /// number of the nearest.
     #[inline]
-    pub(super) fn add_to_totals(&mut self, parent: u32, totals: SubtreeTotals, path: &str) {
+    pub(super) fn add_to_totals(&mut self, parent: u32, totals: SubtreeTotals, levels: usize) {
         let writer = &mut self.totals_writer;
         let deferred = &mut self.view.totals;
         deferred.by_ancestor.take();
@@ -180,7 +187,7 @@ impl TreeState {
             return;
         }
 
-        let depth = path::levels(path) - 1;
+        let depth = levels - 1;
         deferred.unpublished.push(TotalsChange {
             number: parent,
             depth: depth as u32,
@@ -195,8 +202,9 @@ impl TreeState {
 
     /// Frees the number of a deleted parent, once no deferred change can refer to it.
     pub(super) fn release_number(&mut self, number: u32) {
+        let waiting_max = self.root.nodes.numbers() as usize / NUMBERS_PER_WAITING;
         self.totals_writer.released.push(number);
-        if self.totals_writer.released.len() >= CHANGES_MAX {
+        if self.totals_writer.released.len() > waiting_max.min(CHANGES_MAX) {
             self.write_totals();
         }
     }

@@ -164,13 +164,52 @@ impl ChildList {
         }
     }
 
-    /// Retires everything that the list refers to.
-    pub(super) fn clear(self, heap: &mut Heap) {
+    /// Returns the list with this change, and without a log.
+    pub(super) fn changed(
+        self,
+        heap: &mut Heap,
+        name: &str,
+        change: ChildChange,
+        zxid: Zxid,
+    ) -> ChildList {
+        let mut stat = self.stat();
+        let mut names = self.merge(heap);
+        match change {
+            ChildChange::Create => {
+                names.insert(heap, name.as_bytes(), 0);
+                stat.creates = path::next_creates(stat.creates);
+                stat.count += 1;
+            }
+            ChildChange::Delete => {
+                names.remove(heap, [name]);
+                stat.count -= 1;
+            }
+        }
+        stat.pzxid = zxid;
+        ChildList::new(names, stat)
+    }
+
+    /// For a list without a log.
+    pub(super) fn with_creates(mut self, creates: u32) -> ChildList {
+        debug_assert!(self.log().is_none());
+        self.stat.creates = creates;
+        self
+    }
+
+    /// Retires everything that the list refers to, and returns it without any child.
+    pub(super) fn cleared(self, heap: &mut Heap) -> ChildList {
         let mut names = match self.log() {
             Some(log) => log.discard(heap),
             None => HeapBTree { top: self.object },
         };
         names.clear(heap);
+        ChildList::new(
+            names,
+            ChildStat {
+                count: 0,
+                ..self.stat()
+            },
+        )
     }
 
     /// Returns the list with the blocks on the way to `name` moved out of closed chunks, or `None`

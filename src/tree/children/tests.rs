@@ -1,7 +1,7 @@
 //! Tests of child logs in whole trees.
 
 use super::log::NAME_BYTES_MAX;
-use crate::heap::LOG_WORDS;
+use super::writer::{LOGS_MIN, NODES_PER_LOG};
 use crate::model::{OwnedChange, OwnedOp, batch_of};
 use crate::{TreeState, TreeView, path};
 use falconer_wire::jute;
@@ -84,25 +84,25 @@ fn a_view_ignores_the_later_entries_of_a_log() {
     }
 }
 
-/// A reader at an older version would otherwise pass one copy for each later create.
 #[test]
-fn appending_copies_no_record() {
+fn versions_share_a_log_until_it_is_full() {
     let mut state = TreeState::new(true);
     create(&mut state, "/p");
     for number in 0..10 {
         create(&mut state, &format!("/p/{number}"));
     }
     let number = state.find("/p").unwrap().number().unwrap();
-    let mut children = state.record(number).children;
-    assert!(children.log().is_some());
+    let held = state.publish();
+    let log = held.record(number).children.object;
 
-    let mut logs = 1;
-    for name in 10..1010 {
-        create(&mut state, &format!("/p/{name}"));
-        let before = std::mem::replace(&mut children, state.record(number).children);
-        logs += usize::from(children.stat.creates != before.stat.creates);
+    for number in 10..20 {
+        create(&mut state, &format!("/p/{number}"));
+        state.publish();
     }
-    assert!(logs <= 1000 / (LOG_WORDS / 2 - 2), "{logs} logs");
+
+    assert!(has_log(&state, "/p"));
+    assert_eq!(state.record(number).children.object, log);
+    assert_eq!(held.find("/p").unwrap().children().count(), 10);
 }
 
 #[test]
@@ -111,6 +111,9 @@ fn idle_parents_pass_their_logs_to_busy_ones() {
     let parents: Vec<String> = (0..50).map(|number| format!("/{number}")).collect();
     for parent in &parents {
         create(&mut state, parent);
+        for number in 0..5 {
+            create(&mut state, &format!("{parent}/{number}"));
+        }
         for _ in 0..40 {
             let path = format!("{parent}/lock");
             create(&mut state, &path);
@@ -120,6 +123,6 @@ fn idle_parents_pass_their_logs_to_busy_ones() {
     }
 
     let logged = parents.iter().filter(|parent| has_log(&state, parent));
-    assert_eq!(logged.count(), 2);
+    assert!(logged.count() <= LOGS_MIN + state.node_count() / NODES_PER_LOG);
     assert_eq!(state.scrub(), Ok(()));
 }

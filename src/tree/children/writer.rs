@@ -9,17 +9,19 @@ use crate::TreeState;
 use crate::heap::Heap;
 use crate::nodes::{BUSY_PARENT_CHANGES, makes_parent_busy};
 use crate::ordered::HeapBTree;
-use crate::path;
 use crate::records::Record;
 use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
 
 /// One log for this many nodes is 8 bytes for each.
-const NODES_PER_LOG: usize = 96;
+pub(super) const NODES_PER_LOG: usize = 96;
 /// The logs that a tree of any size may have. Unit tests must exceed the limit.
-const LOGS_MIN: usize = if cfg!(test) { 2 } else { 64 };
-/// A parent asks for a log once it has had this many children.
-const LOGGED_FROM_CHANGES: u32 = 2 * BUSY_PARENT_CHANGES;
+pub(super) const LOGS_MIN: usize = if cfg!(test) { 2 } else { 64 };
+/// With fewer children, the names fit in a block or two, and a log would make them slower to list
+/// and no faster to change.
+const LOGGED_CHILDREN_MIN: u32 = 2 * BUSY_PARENT_CHANGES;
+/// A parent that gets only a few more changes would not repay its log.
+const LOGGED_CREATES_MIN: u32 = if cfg!(test) { 4 } else { 64 };
 
 /// The parents that were given a log, in the order in which they are examined. Some may have lost
 /// it since.
@@ -47,7 +49,7 @@ impl TreeState {
                 record
                     .children
                     .append(&mut self.heap, log, name, change, zxid);
-                record.share_log_growth(&mut self.heap, parent);
+                record.share_log_growth(self.heap.mem().records().current(parent));
             }
             _ => self.rewrite_children(parent, name, change, zxid),
         }
@@ -58,23 +60,24 @@ impl TreeState {
     fn rewrite_children(&mut self, parent: u32, name: &str, change: ChildChange, zxid: Zxid) {
         let old = self.record(parent).children;
         let stat = old.stat();
-        let gets_log = ChildLog::accepts(name)
+        let gets_log = stat.count >= LOGGED_CHILDREN_MIN
+            && ChildLog::accepts(name)
             && (old.log().is_some() || asks_for_log(stat, change) && self.grant_log(parent, zxid));
 
         let heap = &mut self.heap;
-        let names = old.merge(heap);
-        let mut children = ChildList::new(names, stat);
-        if gets_log {
-            let log = ChildLog::new(heap, names, stat.pzxid);
-            children.append(heap, log, name, change, zxid);
-        } else {
-            children = changed_without_log(heap, (names, stat), name, change, zxid);
+        if !gets_log {
+            let children = old.changed(heap, name, change, zxid);
+            return self.set_children(parent, children);
         }
+
+        let names = old.merge(heap);
+        let log = ChildLog::new(heap, names, stat.pzxid);
+        let mut children = ChildList::new(names, stat);
+        children.append(heap, log, name, change, zxid);
         self.set_children(parent, children);
     }
 
     /// Removes names that are present. This is fastest in name order.
-    #[inline]
     pub(crate) fn remove_children<'n>(
         &mut self,
         (parent, record): (u32, Record),
@@ -93,7 +96,7 @@ impl TreeState {
 
         let mut rest = HeapBTree::default();
         if stat.count == 0 {
-            record.children.clear(&mut self.heap);
+            record.children.cleared(&mut self.heap);
         } else {
             rest = record.children.merge(&mut self.heap);
             rest.remove(&mut self.heap, names);
@@ -150,29 +153,7 @@ fn asks_for_log(stat: ChildStat, change: ChildChange) -> bool {
         ChildChange::Create => stat.creates,
         ChildChange::Delete => stat.count,
     };
-    changes >= LOGGED_FROM_CHANGES && makes_parent_busy(changes)
-}
-
-fn changed_without_log(
-    heap: &mut Heap,
-    (mut names, mut stat): (HeapBTree<false>, ChildStat),
-    name: &str,
-    change: ChildChange,
-    zxid: Zxid,
-) -> ChildList {
-    match change {
-        ChildChange::Create => {
-            names.insert(heap, name.as_bytes(), 0);
-            stat.creates = path::next_creates(stat.creates);
-            stat.count += 1;
-        }
-        ChildChange::Delete => {
-            names.remove(heap, [name]);
-            stat.count -= 1;
-        }
-    }
-    stat.pzxid = zxid;
-    ChildList::new(names, stat)
+    stat.creates >= LOGGED_CREATES_MIN && makes_parent_busy(changes)
 }
 
 impl ChildList {

@@ -6,7 +6,7 @@ use super::{BUCKET_SLOTS, CHUNK_WORDS, HeapHandle, LEN_MASK, RECORD_SLOTS, STEP_
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::SyncSender;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 /// Where heaps are placed if address space is limited: from 32 to 64 TiB, between the areas that
 /// mimalloc and the kernel use.
@@ -253,6 +253,9 @@ impl HeapRegion {
                 )
             };
         }
+        if let Some(node) = NUMA_NODE.get() {
+            prefer_node(self.base.wrapping_add(first * CHUNK_WORDS), words, *node);
+        }
         // A dropped heap may have left these addresses poisoned.
         shadow::show(self.base.wrapping_add(first * CHUNK_WORDS), words);
     }
@@ -316,6 +319,38 @@ static WANTS_HUGE_PAGES: AtomicBool = AtomicBool::new(false);
 /// affects results.
 pub fn set_huge_pages(is_wanted: bool) {
     WANTS_HUGE_PAGES.store(is_wanted, Ordering::Relaxed);
+}
+
+static NUMA_NODE: OnceLock<usize> = OnceLock::new();
+
+/// Keeps the heaps of this process on a NUMA node from now on, as far as it has free memory. This
+/// never affects results.
+pub fn set_numa_node(node: usize) {
+    NUMA_NODE.get_or_init(|| node);
+}
+
+/// Gives a range a memory policy of its own. Automatic NUMA balancing would otherwise move its pages
+/// to the shards that read them.
+fn prefer_node(start: *mut u64, words: usize, node: usize) {
+    let mut mask = vec![0u64; node / 64 + 1];
+    mask[node / 64] = 1 << (node % 64);
+    // The kernel reads one bit less than this.
+    let mask_bits = 64 * mask.len() + 1;
+    let mode = libc::c_long::from(libc::MPOL_PREFERRED);
+
+    // SAFETY: the kernel reads the mask, and changes no contents. If the host forbids the call, the
+    // policy of the thread applies.
+    unsafe {
+        libc::syscall(
+            libc::SYS_mbind,
+            start,
+            words * 8,
+            mode,
+            mask.as_ptr(),
+            mask_bits,
+            0usize,
+        )
+    };
 }
 
 static PREFAULTER: Mutex<Option<SyncSender<PrefaultTask>>> = Mutex::new(None);

@@ -21,11 +21,11 @@
 //! 4. A log is read only up to a length that the writer has shared, and written only beyond every
 //!    such length. The tree must guarantee this too (`children::log`).
 //!
-//! Soundness depends on rules 3 and 4. A handle that breaks rule 3 may point anywhere, because chunks are
-//! released and change their slot size. Every build panics if a handle is outside the heap, and
-//! follows an address only if a slot for large objects holds it. A wrong handle therefore never
-//! reaches memory outside the heap. But in a release build it can read another object without a
-//! panic: [`HeapRef::log`] reads no header, and a recently freed slot keeps its old one. Debug
+//! Soundness depends on rules 3 and 4. A handle that breaks rule 3 may point anywhere, because
+//! chunks are released and change their slot size. Every build panics if a handle is outside the
+//! heap, and follows an address only if a slot for large objects holds it. A wrong handle therefore
+//! never reaches memory outside the heap. But in a release build it can read another object without
+//! a panic: [`HeapRef::log`] reads no header, and a recently freed slot keeps its old one. Debug
 //! builds panic unless each handle is at the start of a slot that is in use, and `tree::model` uses
 //! that to check the rule after every step.
 
@@ -35,7 +35,7 @@ mod rows;
 #[cfg(all(test, not(feature = "loom")))]
 mod tests;
 
-pub use memory::{PrefaultTask, set_huge_pages, set_prefaulter};
+pub use memory::{PrefaultTask, set_huge_pages, set_numa_node, set_prefaulter};
 
 use super::versions::{VersionRef, VersionTracker};
 use chunks::{ChunkAllocator, SPARE_CHUNKS};
@@ -349,6 +349,9 @@ pub(super) struct Heap {
     versions: VersionTracker<Arc<HeapRegion>, Retired>,
     /// Unreachable objects that are about to be freed. Empty except during `publish`.
     unreachable: Vec<Retired>,
+    /// Retired objects of the version being built, while their frees are postponed.
+    postponed: Vec<HeapHandle>,
+    postpones_frees: bool,
     /// The size of the objects that are retired but not yet freed, with their headers.
     garbage_words: usize,
     /// The size of the largest object that was ever allocated.
@@ -382,6 +385,8 @@ impl Heap {
             building: 1,
             versions: VersionTracker::new(),
             unreachable: Vec::new(),
+            postponed: Vec::new(),
+            postpones_frees: false,
             garbage_words: 0,
             largest_words: 0,
         }
@@ -465,15 +470,6 @@ impl Heap {
     pub(super) fn record_mut(&mut self, number: u32) -> RowMut<'_, RECORD_SLOTS> {
         let retire = |copy| self.versions.retire(Retired::Record(copy));
         self.records.make_mut(number, self.building, retire)
-    }
-
-    /// Stores words in a record, in this order, for all versions that read it: see [`Row::share`].
-    #[inline(always)]
-    pub(super) fn share_in_record(&mut self, number: u32, words: [(usize, u64); 2]) {
-        let record = self.region.records.current(number);
-        for (slot, word) in words {
-            record.share(slot, word);
-        }
     }
 
     pub(super) fn largest_object_bytes(&self) -> usize {
@@ -694,8 +690,24 @@ impl Heap {
     #[inline(never)]
     fn discard(&mut self, handle: HeapHandle) {
         debug_assert!(!self.mem().words(handle).is_empty(), "the handle is valid");
-        if self.keep_for_reuse(handle).is_none() {
+        if self.postpones_frees {
+            self.postponed.push(handle);
+        } else if self.keep_for_reuse(handle).is_none() {
             self.chunks.free(handle);
+        }
+    }
+
+    /// Keeps every retired object readable until [`Heap::resume_frees`].
+    #[inline]
+    pub(super) fn postpone_frees(&mut self) {
+        self.postpones_frees = true;
+    }
+
+    #[inline]
+    pub(super) fn resume_frees(&mut self) {
+        self.postpones_frees = false;
+        while let Some(handle) = self.postponed.pop() {
+            self.discard(handle);
         }
     }
 
@@ -758,6 +770,7 @@ impl Heap {
     /// Publishes the version being built and starts the next. The returned reader may be used on
     /// any thread.
     pub(super) fn publish(&mut self) -> HeapReader {
+        assert!(!self.postpones_frees, "publishing frees retired objects");
         let retired = self.versions.retired_count();
         let reader = HeapReader {
             base: self.region.base,

@@ -109,7 +109,7 @@ impl<const SLOTS: usize> Row<SLOTS> {
     /// Changes a slot without saving a copy, so that readers of older versions see the word too.
     /// They must be able to tell from the words which part of them is theirs.
     #[inline]
-    pub(super) fn share(&self, at: usize, word: u64) {
+    pub(crate) fn share(&self, at: usize, word: u64) {
         self.slots[at].store(word, Release);
     }
 

@@ -26,6 +26,9 @@ pub(crate) struct SetChange<'k> {
 /// Packed entries that are not in a block yet.
 type Entries = SmallVec<u8, 1536>;
 
+/// The byte range of an inner block's entry, and the changes below it.
+type Part<'c, 'k> = (Range<usize>, &'c [SetChange<'k>]);
+
 impl HeapBTree<false> {
     /// Applies changes of distinct keys, which are in ascending order.
     pub(crate) fn merge(&mut self, heap: &mut Heap, changes: &[SetChange<'_>]) {
@@ -75,6 +78,7 @@ fn merge_block(
 ) -> bool {
     let block = BTreeBlock::read::<false>(heap.mem(), handle);
     let level = block.level;
+    let last_entry_bytes = block.entries.len() - block.last;
     let mut merged = Entries::new();
     let has_changed_end = if level == 0 {
         merge_leaf(&block, changes, &mut merged)
@@ -85,15 +89,21 @@ fn merge_block(
     // Its long keys live on in the merged entries.
     heap.retire(handle);
 
-    let is_ascending = is_rightmost && has_changed_end;
-    pack(heap, level, &merged, is_ascending, above);
+    if !has_changed_end && merged.len() <= block_bytes_max(level) {
+        // This spares `pack` its search for the last entry.
+        push_handle(
+            above,
+            make(heap, level, &merged, merged.len() - last_entry_bytes),
+        );
+    } else {
+        pack(heap, level, &merged, is_rightmost && has_changed_end, above);
+    }
     !merged.is_empty()
 }
 
-/// Fills `merged`, and returns whether it ends with a new key.
+/// Fills `merged`, and returns whether its last key is another one.
 fn merge_leaf(leaf: &BTreeBlock<'_>, changes: &[SetChange<'_>], merged: &mut Entries) -> bool {
     let mut at = 0;
-    let mut ends_with_insert = false;
     for change in changes {
         let key = change.key.bytes;
         let found = leaf.seek_from(at, change.key);
@@ -111,10 +121,9 @@ fn merge_leaf(leaf: &BTreeBlock<'_>, changes: &[SetChange<'_>], merged: &mut Ent
         } else {
             at += entry_bytes(key, false);
         }
-        ends_with_insert = change.is_insert && at == leaf.entries.len();
     }
     merged.extend_from_slice_copy(&leaf.entries[at..]);
-    ends_with_insert
+    at == leaf.entries.len()
 }
 
 /// Replaces the children of an inner block that have changes. Fills `merged`, and returns whether
@@ -129,8 +138,13 @@ fn merge_children(
     let block = BTreeBlock::read::<false>(heap.mem(), handle);
     let len = block.entries.len();
 
+    let parts = distribute(&block, changes);
+    if block.level > 1 && parts.len() > 2 {
+        prefetch_leaves(&block, &parts);
+    }
+
     let mut at = 0;
-    for (entry, changes) in distribute(&block, changes) {
+    for (entry, changes) in parts {
         let block = BTreeBlock::read::<false>(heap.mem(), handle);
         let child = block.child(entry.end);
         let long_key = block.entry(entry.start).object;
@@ -156,12 +170,11 @@ fn merge_children(
 fn distribute<'c, 'k>(
     block: &BTreeBlock<'_>,
     mut changes: &'c [SetChange<'k>],
-) -> SmallVec<(Range<usize>, &'c [SetChange<'k>]), 32> {
-    let mut parts = SmallVec::new();
+) -> SmallVec<Part<'c, 'k>, 32> {
+    let mut parts = SmallVec::<Part<'c, 'k>, 32>::new();
     let mut at = 0;
     while let Some((first, later)) = changes.split_first() {
         let entry = block.below_from(at, first.key);
-        block.mem.prefetch(block.child(entry.end), BLOCK_LINES + 1);
         at = entry.end;
 
         let is_last = at == block.entries.len();
@@ -171,7 +184,28 @@ fn distribute<'c, 'k>(
         (own, changes) = changes.split_at(1 + later.iter().take_while(is_covered).count());
         parts.push((entry, own));
     }
+
+    for (entry, _) in &parts {
+        block.mem.prefetch(block.child(entry.end), BLOCK_LINES + 1);
+    }
     parts
+}
+
+/// Descends to the first change of each part in lockstep. Scattered changes have a path each, and
+/// would otherwise wait for its blocks one at a time.
+fn prefetch_leaves(block: &BTreeBlock<'_>, parts: &[Part<'_, '_>]) {
+    let mem = block.mem;
+    let children = parts.iter().map(|(entry, _)| block.child(entry.end));
+    let mut blocks: SmallVec<HeapHandle, 32> = children.collect();
+    for _ in 1..block.level {
+        for (handle, (_, changes)) in blocks.iter_mut().zip(parts) {
+            let inner = BTreeBlock::read::<false>(mem, *handle);
+            *handle = inner.child(inner.below(changes[0].key).end);
+        }
+        for handle in &blocks {
+            mem.prefetch(*handle, BLOCK_LINES + 1);
+        }
+    }
 }
 
 /// Stores entries in as many blocks as they need, and adds those to `above`. Ascending keys fill

@@ -14,7 +14,7 @@ use crate::id_map::IdMap;
 use crate::nodes::{BUSY_PARENT_CHANGES, ROOT};
 use crate::ordered::HeapBTree;
 use crate::owner::NodeOwner;
-use crate::path::HashedPath;
+use crate::path::{self, HashedPath};
 use crate::records::Record;
 use falconer_wire::zxid::Zxid;
 
@@ -302,12 +302,11 @@ fn register(state: &mut TreeState, handle: HeapHandle, path: &str) -> LoadResult
         if children > 0 {
             return Err("an ephemeral node has children");
         }
+        if state.session(id).is_none() {
+            return Err("the session of an ephemeral node is missing");
+        }
         let (heap, root) = state.parts();
-        let session = root
-            .sessions
-            .get(heap.mem(), id)
-            .ok_or("the session of an ephemeral node is missing")?;
-        root.sessions.own(heap, id, session, number, path);
+        root.sessions.own(heap, id, number, path::weight(path));
         root.ephemeral_count += 1;
     }
     state.view.quotas.node_created(path);
