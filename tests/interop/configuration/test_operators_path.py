@@ -29,7 +29,7 @@ SERVERS = ["zk1", "zk2", "zk3"]
 PLACES = {"every server": SERVERS, "all four machines": [*SERVERS, "ops"], "ops": ["ops"]}
 # The servers after the replacement.
 MEMBERS = ["zk1", "zk2", "zk4"]
-BARE_METAL = "docs/operating/bare-metal.md"
+QUALIFY = "docs/operating/size.md"
 
 STAND_INS = {
     # The programs and the package were built outside the machines, which have no compiler.
@@ -250,7 +250,7 @@ def test_the_path_leads_from_clean_machines_to_production():
     with machines([*SERVERS, "ops", "zk4"]) as booted:
         reader = Reader(booted)
         check_out(booted["ops"])
-        for page in (try_it, hardware, deploy, BARE_METAL, secure, monitor, back_up):
+        for page in (try_it, hardware, deploy, QUALIFY, secure, monitor, back_up):
             reader.follow(page)
         reader.run("ops", "curl -fs --cacert certs/ca.pem --cert-type P12 --cert ops.p12:$(cat super.password) https://zk1:8080/")
 
