@@ -17,7 +17,7 @@ loop {
 
 #[test]
 fn the_feed_example_is_the_code_above() {
-    let page = include_str!("../docs/reference/feed-clients.md");
+    let page = include_str!("../docs/reference/change-feed.md");
     let blocks: Vec<&str> = page.split("```rust\n").skip(1).collect();
     assert!(!blocks.is_empty());
     for block in blocks {

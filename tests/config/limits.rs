@@ -76,11 +76,15 @@ fn rate_limits_have_one_scope() {
     }
 }
 
-/// The limits reference lists every limit setting and every metric that counts how often a limit
-/// was reached.
+/// Every limit setting is in the limits reference, or beside its symptom in troubleshooting. Every
+/// metric that counts how often a limit was reached is in the metrics reference.
 #[test]
-fn every_limit_is_in_the_table_of_limits() {
-    let table = include_str!("../../docs/reference/limits.md");
+fn every_limit_is_in_the_manual() {
+    let table = concat!(
+        include_str!("../../docs/reference/limits.md"),
+        include_str!("../../docs/operating/troubleshooting.md"),
+        include_str!("../../docs/monitoring/README.md"),
+    );
     let keys = SETTINGS.iter().map(|s| s.key).filter(|key| {
         key.starts_with("limits.") || key.starts_with("client.") && key.ends_with("_max")
     });
@@ -111,7 +115,7 @@ fn every_limit_is_in_the_table_of_limits() {
     let names: Vec<String> = falconer_admin::metrics::plain(&stats)
         .into_iter()
         .filter(|(name, value)| name.starts_with("falconer_") && value == "7")
-        .map(|(name, _)| format!("`zk_{name}`"))
+        .map(|(name, _)| format!("`{name}`"))
         .collect();
     assert_eq!(
         (

@@ -390,7 +390,7 @@ def test_pages_while_others_write(client, server, base):
 
 
 def test_what_the_documentation_shows(client, server, base):
-    page = (ROOT / "docs" / "reference" / "extensions.md").read_text()
+    page = (ROOT / "docs" / "internals" / "client-protocol.md").read_text()
     lines = re.findall(r"^    ((?:[0-9a-f]{2} )+) +\S", page, re.M)
     assert bytes.fromhex("".join(lines)) == page_record("/dir", "n0999", 1000)
     program = re.search(r"^    import struct\n(?:(?:    .*)?\n)+", page, re.M).group()

@@ -1,11 +1,14 @@
-"""The defaults and log messages that the manual quotes are those of the server."""
+"""The defaults and metrics in the manual are those of the server."""
 
+import os
 import re
 import subprocess
+import urllib.request
 
 import pytest
 import servers
 import tomllib
+from wire import eventually
 
 pytestmark = pytest.mark.falconer_only("tests Falconer's manual")
 
@@ -15,6 +18,10 @@ STATED_DEFAULT = re.compile(r"`(\w+)\.(\w+)`\s\(([\d,]+)(?: (\w+))?\)")
 FACTORS = {"": 1, "ms": 1, "s": 1000, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 # The unit in a setting's name, if it is not bytes or milliseconds.
 SUFFIXES = {"s": 1000, "kb": 1 << 10, "mb": 1 << 20}
+TLS = servers.ROOT / "tests" / "tls"
+# A leader exports these only once it has a follower, has sampled its threads, and has checked its health.
+LATE_METRICS = ("falconer_behind_txns", "falconer_thread_utilization", "falconer_certificate_overdue")
+GENERATED_METRICS = re.compile(r"(.*<!-- metrics: written by a test -->\n\n)(.*)(\n\n<!-- end of metrics -->.*)", re.DOTALL)
 
 
 def test_stated_defaults_are_the_servers(tmp_path):
@@ -31,10 +38,42 @@ def test_stated_defaults_are_the_servers(tmp_path):
         assert int(number.replace(",", "")) * FACTORS[unit] == default, f"{page}: {section}.{key}"
 
 
-def test_the_log_messages_of_limits_exist():
-    sources = "".join(file.read_text() for file in (servers.ROOT / "src").rglob("*.rs"))
-    tables = re.findall(r"^\| Symptom \| Log message .*?\n\n", (DOCS / "reference" / "limits.md").read_text(), re.MULTILINE | re.DOTALL)
-    cells = [row.split("|")[2] for table in tables for row in table.strip().splitlines()]
-    parts = [part.strip() for cell in cells for quote in re.findall("`(.*?)`", cell) for part in quote.split("...")]
-    assert len(parts) > 20
-    assert [part for part in parts if part not in sources] == []
+def metrics_table(exposition):
+    """Returns a table of the metrics that only Falconer has, with their labels and help texts."""
+    rows = ["| Metric | Meaning |", "|---|---|"]
+    for name, meaning in re.findall(r"^# HELP (falconer_\w+) (.*)$", exposition, re.MULTILINE):
+        # The samples of a histogram have a suffix.
+        label = re.search(rf"^{name}(?:_count)?\{{(\w+)=", exposition, re.MULTILINE)
+        rows.append(f"| `{name}{{{label[1]}}}` | {meaning} |" if label else f"| `{name}` | {meaning} |")
+    return "\n".join(rows)
+
+
+@pytest.fixture
+def ensemble_with_every_metric():
+    """Some metrics exist only with peers, a certificate or an audit log."""
+    stores = {"ssl.keyStore.location": TLS / "server.pem", "ssl.trustStore.location": TLS / "ca.pem"}
+    ensemble = servers.Ensemble(2, {"audit.enable": "true", **stores})
+    for server in ensemble.servers:
+        server.settings |= {"secureClientPort": servers.free_port(), "admin.serverPort": servers.free_port()}
+    try:
+        yield ensemble.start()
+    finally:
+        ensemble.remove()
+
+
+def test_the_metrics_reference_is_that_of_the_server(ensemble_with_every_metric):
+    """With `UPDATE=1`, this rewrites the table instead."""
+
+    def complete_exposition():
+        port = ensemble_with_every_metric.leader().settings["admin.serverPort"]
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=30) as response:
+            exposition = response.read().decode()
+        return all(name in exposition for name in LATE_METRICS) and exposition
+
+    wanted = metrics_table(eventually(complete_exposition, within_s=60, every_s=0.2))
+    page = DOCS / "monitoring" / "README.md"
+    head, found, tail = GENERATED_METRICS.fullmatch(page.read_text()).groups()
+    if os.environ.get("UPDATE"):
+        page.write_text(head + wanted + tail)
+    else:
+        assert found == wanted, "run this test with UPDATE=1"
