@@ -129,7 +129,8 @@ fn basic_client_commands_work() {
     );
     server.fails("get /app", "Node does not exist: /app");
     server.fails("ls -R /app", "Node does not exist: /app");
-    server.prints("create /app/", "/app\n");
+    assert_eq!(server.run("create /app/").0, 2);
+    server.prints("create /app", "/app\n");
     server.fails("create /app", "Node already exists: /app");
     server.prints("get /app/", "");
     server.prints("delete /app", "");

@@ -1,21 +1,23 @@
-//! Parsing and manipulation of node paths. Trailing slashes are ignored; otherwise invalid paths
-//! are rejected before connecting.
+//! Parsing and manipulation of node paths. Invalid paths are rejected before connecting.
+//!
+//! A trailing slash is what an empty variable leaves of `/topics/$NAME`. Dropping it would turn a
+//! command on one child into a command on the parent, so only the `_to_read` parsers accept it.
 
 pub use falconer_wire::path::ROOT;
 
 use falconer_wire::path::validate;
 
+/// Explains why a path with a trailing slash is rejected.
+pub const TRAILING_SLASH: &str = "the path ends with a slash, as after an empty variable; remove the slash if you mean that node";
+
 /// Parses a node path.
-pub fn node(text: &str) -> Result<String, String> {
-    let path = match text.trim_end_matches('/') {
-        "" if !text.is_empty() => ROOT,
-        path => path,
-    };
+pub fn node(path: &str) -> Result<String, String> {
     if validate(path) {
         return Ok(path.into());
     }
     Err(match path.strip_prefix('/') {
         None => "the path must start with /".into(),
+        Some(rest) if rest.ends_with('/') => TRAILING_SLASH.into(),
         Some(rest) if rest.split('/').any(str::is_empty) => {
             "the path contains an empty component".into()
         }
@@ -26,15 +28,21 @@ pub fn node(text: &str) -> Result<String, String> {
     })
 }
 
+/// Parses the path of a node that the command does not change. Trailing slashes are dropped.
+pub fn node_to_read(text: &str) -> Result<String, String> {
+    match text.trim_end_matches('/') {
+        "" if !text.is_empty() => node(ROOT),
+        path => node(path),
+    }
+}
+
 /// Parses the path of a node to create. Keeps a trailing slash, because a sequential node's name
-/// may be just its number.
+/// may be just its number. The caller rejects it for any other node.
 pub fn new_node(text: &str) -> Result<String, String> {
-    let path = node(text)?;
-    Ok(if text.ends_with('/') && path != ROOT {
-        path + "/"
-    } else {
-        path
-    })
+    match text.strip_suffix('/') {
+        None | Some("" | ROOT) => node(text),
+        Some(parent) => Ok(node(parent)? + "/"),
+    }
 }
 
 /// Returns the path of the child `name` of `parent`.
@@ -68,11 +76,23 @@ pub struct ServerPath {
 
 /// Parses `/PATH` or `HOST:PORT,.../PATH`.
 pub fn place(text: &str) -> Result<ServerPath, String> {
+    place_with(text, node)
+}
+
+/// Like [`place`], for a subtree that the command does not change.
+pub fn place_to_read(text: &str) -> Result<ServerPath, String> {
+    place_with(text, node_to_read)
+}
+
+fn place_with(
+    text: &str,
+    parse_path: fn(&str) -> Result<String, String>,
+) -> Result<ServerPath, String> {
     let at = text.find('/').ok_or("the path must start with /")?;
     let server = (at > 0).then(|| text[..at].to_owned());
     Ok(ServerPath {
         server,
-        path: node(&text[at..])?,
+        path: parse_path(&text[at..])?,
     })
 }
 
@@ -88,11 +108,13 @@ mod tests {
     #[test]
     fn paths_are_normalised_or_rejected_with_a_reason() {
         for (typed, meant) in [("/", "/"), ("//", "/"), ("/a/", "/a"), ("/a/b//", "/a/b")] {
-            assert_eq!(node(typed).unwrap(), meant);
+            assert_eq!(node_to_read(typed).unwrap(), meant);
         }
         for (typed, word) in [
             ("", "start"),
             ("a", "start"),
+            ("/a/", "slash"),
+            ("//", "slash"),
             ("/a//b", "empty"),
             ("/a/../b", "absolute"),
             ("/a\u{1}", "character"),
@@ -107,6 +129,9 @@ mod tests {
             ),
             ("/a/".into(), "/a".into(), "/".into())
         );
+        assert!(new_node("/a//").is_err() && new_node("//").is_err());
+        assert!(place("h:1/").is_ok() && place("h:1/a/").is_err());
+        assert_eq!(place_to_read("h:1/a/").unwrap().path, "/a");
         assert_eq!(
             (child("/", "a"), child("/a", "b"), name("/a/b")),
             ("/a".into(), "/a/b".into(), "b")

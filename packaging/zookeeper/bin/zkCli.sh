@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs one command, or else `falconer shell`, with the options of ZooKeeper's script of this name.
+# Runs one command, or else those on standard input, with the options, grammar and exit codes of ZooKeeper's script of this name.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR source=../lib/common.sh
 . "$(dirname "$(realpath "$0")")/../lib/common.sh"
@@ -7,17 +7,19 @@ set -euo pipefail
 usage="usage: zkCli.sh [-server HOST:PORT,...] [-timeout MILLISECONDS] [-client-configuration FILE] [COMMAND [ARGUMENT...]]"
 options=()
 while [[ ${1:-} = -* ]]; do
+    [[ $1 != @(-waitforconnection|-r) ]] || { shift; continue; }
+    # An empty variable must not select the default server, or turn TLS off.
+    [[ -n ${2:-} ]] || fail "$usage"
     case $1 in
-        -waitforconnection | -r) shift; continue ;;
-        -server) export FALCONER_SERVER=${2:-} ;;
-        -client-configuration) export FALCONER_CLIENT_CONFIG=${2:-} ;;
+        -server) export FALCONER_SERVER=$2 ;;
+        -client-configuration) export FALCONER_CLIENT_CONFIG=$2 ;;
         -timeout)
             [[ ${2:-} =~ ^[1-9][0-9]*$ ]] || fail "$usage"
             options=(--timeout $((($2 + 999) / 1000)))
             ;;
         *) fail "$usage" ;;
     esac
-    shift 2 || fail "$usage"
+    shift 2
 done
 read_env_scripts CLIENT_JVMFLAGS JVMFLAGS
 export_client_properties "${CLIENT_JVMFLAGS:-}" "${JVMFLAGS:-}"
@@ -29,15 +31,6 @@ if is_on "${ZOO_ENABLE_AUTH:-}" && [[ -n ${ZOO_CLIENT_USER:-} ]]; then
     export FALCONER_SASL=${FALCONER_SASL:-$ZOO_CLIENT_USER:${ZOO_CLIENT_PASSWORD:-}}
 fi
 
-[[ $# -gt 0 ]] || exec falconer shell --zkcli "${options[@]}"
-[[ $1 != quit ]] || exec falconer shell "${options[@]}" <<<"ls /" >/dev/null
-
-# Scripts parse the output of these commands, so it has ZooKeeper's form.
-command=(falconer "$1" "${options[@]}" "${@:2}")
-case $1:$# in
-    ls:2) names=$("${command[@]}") && echo "[${names//$'\n'/, }]" ;;
-    get:2) "${command[@]}" | cat && echo ;;
-    create:*) path=$("${command[@]}") && echo "Created $path" >&2 ;;
-    deleteall:*) "${command[@]}" --yes ;;
-    *) exec "${command[@]}" ;;
-esac
+# Health checks use `quit` to see whether the server responds.
+[[ ${1:-} != quit ]] || exec falconer shell --zkcli "${options[@]}" -- ls / >/dev/null
+exec falconer shell --zkcli "${options[@]}" -- "$@"

@@ -20,7 +20,7 @@ use std::io::Write;
 #[command(alias = "getAcl")]
 pub struct GetAcl {
     /// Path of the node.
-    #[arg(value_parser = path::node)]
+    #[arg(value_parser = path::node_to_read)]
     path: String,
     /// Also print the node's stat.
     #[arg(short)]

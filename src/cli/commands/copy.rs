@@ -16,7 +16,7 @@ use falconer_runtime::logging::stderr_line;
 #[derive(Args, Debug)]
 pub struct Cp {
     /// Node to copy: /PATH, or HOST:PORT,.../PATH for another server.
-    #[arg(value_parser = path::place)]
+    #[arg(value_parser = path::place_to_read)]
     source: ServerPath,
     /// Path of the copy, in the same form as SOURCE.
     #[arg(value_parser = path::place)]
@@ -157,7 +157,7 @@ fn read_source(
 #[derive(Args, Debug)]
 pub struct Dump {
     /// Root of the subtree.
-    #[arg(default_value = "/", value_parser = path::node)]
+    #[arg(default_value = "/", value_parser = path::node_to_read)]
     path: String,
     /// Omit ACLs; the loaded nodes are open to everyone.
     #[arg(long)]

@@ -103,12 +103,10 @@ impl RunCommand for CreateArgs {
                     .into(),
             ));
         }
-        let path = if self.sequential {
-            &self.path
-        } else {
-            self.path.trim_end_matches('/')
-        };
-        let path = if path.is_empty() { "/" } else { path };
+        let path = self.path.as_str();
+        if !self.sequential {
+            path::node(path).map_err(|why| CliError::Usage(format!("{path}: {why}")))?;
+        }
         let data = self.input.bytes()?;
         let created = if self.parents {
             self.create_with_parents(connection, path, data.as_deref())

@@ -12,7 +12,7 @@ use std::io::Write;
 #[derive(Args, Debug)]
 pub struct Du {
     /// Root of the subtree.
-    #[arg(default_value = "/", value_parser = path::node)]
+    #[arg(default_value = "/", value_parser = path::node_to_read)]
     path: String,
     /// Number of levels below PATH to show totals for.
     #[arg(short, value_name = "LEVELS", default_value_t = 1)]

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 #[derive(Args, Debug)]
 pub struct Find {
     /// Root of the subtree to search.
-    #[arg(default_value = "/", value_parser = path::node)]
+    #[arg(default_value = "/", value_parser = path::node_to_read)]
     path: String,
     /// Match the node name; * matches any characters and ? matches one.
     #[arg(short, long, value_name = "PATTERN")]

@@ -14,7 +14,7 @@ use std::io::Write;
 #[derive(Args, Debug)]
 pub struct GetArgs {
     /// Paths of the nodes.
-    #[arg(required = true, value_parser = path::node)]
+    #[arg(required = true, value_parser = path::node_to_read)]
     paths: Vec<String>,
     /// Also print each node's stat.
     #[arg(short)]

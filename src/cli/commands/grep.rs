@@ -18,7 +18,7 @@ pub struct Grep {
     /// Regular expression to search for.
     pattern: String,
     /// Root of the subtree to search.
-    #[arg(default_value = "/", value_parser = path::node)]
+    #[arg(default_value = "/", value_parser = path::node_to_read)]
     path: String,
     /// Ignore case.
     #[arg(short)]

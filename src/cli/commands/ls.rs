@@ -20,7 +20,7 @@ const SERVER_LIMIT: i32 = 0;
 #[derive(Args, Debug)]
 pub struct Ls {
     /// Paths of the nodes.
-    #[arg(default_value = "/", value_parser = path::node)]
+    #[arg(default_value = "/", value_parser = path::node_to_read)]
     paths: Vec<String>,
     /// Also print the Stat of the node.
     #[arg(short)]

@@ -77,7 +77,7 @@ impl RunCommand for EphemeralsArgs {
 #[command(alias = "getAllChildrenNumber")]
 pub struct CountArgs {
     /// Path of the node.
-    #[arg(default_value = "/", value_parser = path::node)]
+    #[arg(default_value = "/", value_parser = path::node_to_read)]
     path: String,
 }
 
@@ -115,7 +115,7 @@ impl RunCommand for CountArgs {
 #[derive(Args, Debug)]
 pub struct SyncArgs {
     /// Path to send in the sync request.
-    #[arg(default_value = "/", value_parser = path::node)]
+    #[arg(default_value = "/", value_parser = path::node_to_read)]
     path: String,
 }
 

@@ -6,6 +6,7 @@ use crate::error::CliError;
 use crate::path;
 use crate::subtree::parents::create_shared_parents;
 use clap::Args;
+use falconer_runtime::logging::stderr_line;
 use falconer_tree::QuotaValues;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
@@ -88,7 +89,7 @@ impl RunCommand for SetQuota {
 #[derive(Args, Debug)]
 pub struct ListQuota {
     /// Root of the subtree.
-    #[arg(value_parser = path::node)]
+    #[arg(value_parser = path::node_to_read)]
     path: String,
 }
 
@@ -109,8 +110,9 @@ impl RunCommand for ListQuota {
         connection: &mut ClientConnection,
         out: &mut CommandOutput,
     ) -> Result<(), CliError> {
-        let limits =
-            read(connection, &self.path, LIMITS)?.ok_or_else(|| no_quota_error(&self.path))?;
+        let Some(limits) = read(connection, &self.path, LIMITS)? else {
+            return report_no_quota(&self.path, out);
+        };
         let used = read(connection, &self.path, STATS)?.unwrap_or(limits);
         let limit = |value| (value >= 0).then_some(value);
         if out.json {
@@ -167,10 +169,11 @@ impl RunCommand for DelQuota {
     fn run(
         &self,
         connection: &mut ClientConnection,
-        _: &mut CommandOutput,
+        out: &mut CommandOutput,
     ) -> Result<(), CliError> {
-        let old =
-            read(connection, &self.path, LIMITS)?.ok_or_else(|| no_quota_error(&self.path))?;
+        let Some(old) = read(connection, &self.path, LIMITS)? else {
+            return report_no_quota(&self.path, out);
+        };
         let all = !(self.nodes || self.bytes || self.nodes_hard || self.bytes_hard);
         let left = |gone, value| if gone || all { -1 } else { value };
         let limits = QuotaValues {
@@ -196,8 +199,14 @@ impl RunCommand for DelQuota {
     }
 }
 
-fn no_quota_error(path: &str) -> CliError {
-    CliError::Failed(format!("no quota is set on {path}"))
+/// Fails, except as zkCli, whose scripts may delete a quota twice.
+fn report_no_quota(path: &str, out: &CommandOutput) -> Result<(), CliError> {
+    let message = format!("no quota is set on {path}");
+    if !out.zkcli {
+        return Err(CliError::Failed(message));
+    }
+    stderr_line!("{message}");
+    Ok(())
 }
 
 /// Returns the path of the quota node `name` for `path`. Quota paths include the chroot.

@@ -10,7 +10,7 @@ use falconer_wire::request::Request;
 #[derive(Args, Debug)]
 pub struct StatArgs {
     /// Paths of the nodes.
-    #[arg(required = true, value_parser = path::node)]
+    #[arg(required = true, value_parser = path::node_to_read)]
     paths: Vec<String>,
     /// Set a watch and report the next change.
     #[arg(short)]

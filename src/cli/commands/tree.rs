@@ -11,7 +11,7 @@ use std::io::Write;
 #[derive(Args, Debug)]
 pub struct TreeArgs {
     /// Root of the subtree.
-    #[arg(default_value = "/", value_parser = path::node)]
+    #[arg(default_value = "/", value_parser = path::node_to_read)]
     path: String,
     /// Maximum depth to print.
     #[arg(short = 'L', value_name = "LEVELS")]

@@ -11,9 +11,10 @@ pub(crate) use options::ConnectOptions;
 
 use crate::access::ClientSettings;
 use crate::error::CliError;
+use crate::path::TRAILING_SLASH;
 use driver::{CallId, ReaderMessage, SessionDriver};
 use falconer_admin::report::EnsembleReport;
-use falconer_client::address::split_chroot;
+use falconer_client::address::{has_trailing_slash, split_chroot};
 use falconer_client::blocking::dial::{CLOSE_TIMEOUT, Dialer};
 use falconer_client::blocking::login::split_auth;
 use falconer_client::blocking::saved_passwords::PasswordsWithheld;
@@ -23,6 +24,7 @@ use falconer_runtime::survey::{SurveyOptions, survey, survey_patiently};
 use falconer_wire::code::Code;
 use falconer_wire::extension::{ChildrenPageRequest, ExtensionRequest};
 use falconer_wire::limits::FRAME_BYTES_MAX;
+use falconer_wire::operation::Operation;
 use falconer_wire::request::{MultiOps, Request};
 use falconer_wire::response::Response;
 use signal_hook::iterator::Signals;
@@ -337,8 +339,25 @@ impl ClientConnection {
 
     /// Starts a call, and returns the size of each request.
     fn send(&mut self, requests: &[Request<'_>]) -> Result<Vec<usize>, CliError> {
+        self.check_chroot(requests)?;
         self.last_call += 1;
         self.driver.send(requests, self.last_call)
+    }
+
+    /// The chroot is the start of every path, so a write rejects a trailing slash there too.
+    fn check_chroot(&self, requests: &[Request<'_>]) -> Result<(), CliError> {
+        let changes_nodes = |request: &Request<'_>| {
+            use Operation::{Create, Delete, Multi, SetAcl, SetData};
+            matches!(
+                Operation::of(request.opcode()),
+                Create | Delete | SetData | SetAcl | Multi
+            )
+        };
+        let server = &self.access.server;
+        if has_trailing_slash(server) && requests.iter().any(changes_nodes) {
+            return Err(CliError::Usage(format!("{server}: {TRAILING_SLASH}")));
+        }
+        Ok(())
     }
 
     /// Collects `count` replies to the last call. `timeout` applies to each, and starts again while

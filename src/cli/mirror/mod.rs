@@ -45,7 +45,7 @@ pub struct Mirror {
     #[command(flatten)]
     typed: TypedFlags,
     /// Subtree to copy: /PATH, or HOST:PORT,.../PATH for another server.
-    #[arg(value_parser = path::place)]
+    #[arg(value_parser = path::place_to_read)]
     source: ServerPath,
     /// Path of the copy, in the same form as SOURCE.
     #[arg(value_parser = path::place, required_unless_present = "to_backup")]
@@ -76,7 +76,7 @@ pub struct Mirror {
     #[arg(long)]
     overwrite: bool,
     /// Skip this source path and its descendants. Can be repeated.
-    #[arg(long, value_name = "PATH", value_parser = path::node)]
+    #[arg(long, value_name = "PATH", value_parser = path::node_to_read)]
     exclude: Vec<String>,
     /// Do not copy ACLs; the copies are open to everyone.
     #[arg(long)]

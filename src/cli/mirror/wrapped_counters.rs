@@ -35,7 +35,7 @@ impl GivenCounter {
         let (node, next) = text.rsplit_once('=').ok_or("expected PATH=NUMBER")?;
         let next = next.parse().ok().filter(|next| *next < u32::MAX);
         Ok(GivenCounter {
-            path: path::node(node)?,
+            path: path::node_to_read(node)?,
             next: next.ok_or("expected a number from 0 to 4294967294 after the `=`")?,
         })
     }

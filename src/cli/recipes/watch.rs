@@ -31,7 +31,7 @@ use std::time::Duration;
 #[derive(Args, Debug)]
 pub struct WatchArgs {
     /// Path of the node to watch.
-    #[arg(value_parser = path::node)]
+    #[arg(value_parser = path::node_to_read)]
     path: String,
     /// Watch all descendants too.
     #[arg(short = 'R')]

@@ -1,5 +1,6 @@
 //! Commands that exist only in the shell, because they act on its session or history.
 
+use super::error::ShellError;
 use super::{ShellFlow, ShellState, has_password};
 use crate::error::CliError;
 use crate::path;
@@ -23,7 +24,7 @@ pub(super) enum ShellBuiltin {
     /// Set a persistent watch on a node, for the rest of the session.
     #[command(alias = "addWatch")]
     Addwatch {
-        #[arg(value_parser = path::node)]
+        #[arg(value_parser = path::node_to_read)]
         path: String,
         #[arg(
             short,
@@ -37,7 +38,7 @@ pub(super) enum ShellBuiltin {
     /// Remove all watches from a node.
     #[command(alias = "removeWatches")]
     Removewatches {
-        #[arg(value_parser = path::node)]
+        #[arg(value_parser = path::node_to_read)]
         path: String,
     },
     /// Show or set whether watch events are printed.
@@ -75,10 +76,14 @@ pub(super) enum AddWatchModeArg {
 const ANY: i32 = 3;
 
 impl ShellState {
-    pub(super) fn execute_builtin(&mut self, command: ShellBuiltin) -> Result<ShellFlow, CliError> {
+    pub(super) fn execute_builtin(
+        &mut self,
+        command: ShellBuiltin,
+    ) -> Result<ShellFlow, ShellError> {
         match command {
             ShellBuiltin::Connect { server } => {
                 self.close();
+                self.is_closed = false;
                 self.access.server = server.unwrap_or_else(|| self.access.server.clone());
                 self.connect()?;
             }
@@ -88,7 +93,10 @@ impl ShellState {
                 credentials,
             } => {
                 let auth = format!("{scheme}:{credentials}");
-                self.with_session(|session| session.authenticate(&auth))?;
+                let done = self.with_session(|session| session.authenticate(&auth));
+                // A new session would run the rest of the script without these credentials.
+                self.is_closed |= done.is_err();
+                done?;
                 // Also use the credentials for later sessions.
                 self.access.add_auth(&auth);
             }
@@ -168,5 +176,6 @@ impl ShellState {
         if let Some(connection) = self.open.take() {
             connection.close();
         }
+        self.is_closed = true;
     }
 }

@@ -1,10 +1,10 @@
 //! Tab completion for the shell: commands, options and node paths from the server.
 
-use super::words;
-use super::{ShellConnection, ShellLine};
+use super::{ShellConnection, ShellLine, words, zkcli};
 use crate::commands::names_with;
 use crate::path;
-use clap::CommandFactory;
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser};
 use falconer_host::escape::needs_escape;
 use rustyline::completion::Completer;
 use rustyline::highlight::Highlighter;
@@ -18,23 +18,31 @@ const NAMES_MAX: usize = 200;
 pub(super) struct ShellCompleter {
     open: ShellConnection,
     commands: clap::Command,
+    is_zkcli: bool,
 }
 
 impl ShellCompleter {
-    pub(super) fn new(open: ShellConnection) -> ShellCompleter {
+    pub(super) fn new(open: ShellConnection, is_zkcli: bool) -> ShellCompleter {
         let mut commands = ShellLine::command();
         // Adds the generated `--help` option to every command.
         commands.build();
-        ShellCompleter { open, commands }
+        ShellCompleter {
+            open,
+            commands,
+            is_zkcli,
+        }
     }
 
     fn commands(&self, start: &str) -> Vec<String> {
-        let shown = self
-            .commands
-            .get_subcommands()
-            .filter(|command| !command.is_hide_set());
-        shown
-            .map(|command| command.get_name())
+        let names: Vec<&str> = if self.is_zkcli {
+            zkcli::names().collect()
+        } else {
+            let all = self.commands.get_subcommands();
+            let shown = all.filter(|command| !command.is_hide_set());
+            shown.map(|command| command.get_name()).collect()
+        };
+        names
+            .into_iter()
             .filter(|name| name.starts_with(start))
             .map(|name| format!("{name} "))
             .collect()
@@ -58,7 +66,8 @@ impl ShellCompleter {
     }
 
     /// Completes the last path component. Ignores errors, which the command itself will report.
-    fn paths(&self, start: &str) -> Vec<String> {
+    /// `before` is the line up to the path.
+    fn paths(&self, before: &str, start: &str) -> Vec<String> {
         let Some((parent, name)) = start.rsplit_once('/') else {
             return Vec::new();
         };
@@ -80,16 +89,33 @@ impl ShellCompleter {
             .filter(|name| !name.contains(needs_escape))
             .map(|name| path::child(parent, name))
             .collect();
-        // For a unique match, append a slash if the node has children, otherwise a space.
+        // A unique match ends the word, unless the node has children.
         if let [path] = paths.as_mut_slice()
             && !path.contains(' ')
         {
-            let more = names_with(session, path, "", 1).is_ok_and(|names| !names.is_empty());
-            path.push(if more { '/' } else { ' ' });
+            let is_parent = names_with(session, path, "", 1).is_ok_and(|names| !names.is_empty());
+            if !is_parent {
+                path.push(' ');
+            } else if !self.is_zkcli && accepts_trailing_slash(before) {
+                path.push('/');
+            }
             return paths;
         }
         paths.iter().filter_map(|path| words::quote(path)).collect()
     }
+}
+
+/// Whether the path that follows the words in `before` may end with a slash.
+fn accepts_trailing_slash(before: &str) -> bool {
+    let Some(words) = words::split(&format!("{before} /a/")) else {
+        return false;
+    };
+    // `create` checks its path only when it runs.
+    if words.first().is_some_and(|command| command == "create") {
+        return false;
+    }
+    let is_rejected = |error: clap::Error| error.kind() == ErrorKind::ValueValidation;
+    !ShellLine::try_parse_from(&words).is_err_and(is_rejected)
 }
 
 impl Completer for ShellCompleter {
@@ -109,8 +135,8 @@ impl Completer for ShellCompleter {
             start,
             match word.chars().next() {
                 _ if line[..start].trim().is_empty() => self.commands(word),
-                Some('-') => self.options(command, word),
-                Some('/') => self.paths(word),
+                Some('-') if !self.is_zkcli => self.options(command, word),
+                Some('/') => self.paths(&line[..start], word),
                 _ => Vec::new(),
             },
         ))
@@ -123,3 +149,18 @@ impl Hinter for ShellCompleter {
 }
 impl Highlighter for ShellCompleter {}
 impl Validator for ShellCompleter {}
+
+#[cfg(test)]
+mod tests {
+    use super::accepts_trailing_slash;
+
+    #[test]
+    fn only_a_path_to_read_gets_a_slash() {
+        for before in ["ls ", "get -s ", "cp -r ", "dump "] {
+            assert!(accepts_trailing_slash(before), "{before}");
+        }
+        for before in ["delete -r ", "set ", "setacl ", "create ", "cp -r /b "] {
+            assert!(!accepts_trailing_slash(before), "{before}");
+        }
+    }
+}

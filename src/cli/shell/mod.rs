@@ -4,9 +4,11 @@
 
 mod builtins;
 mod completion;
+mod error;
 mod history;
 mod script;
 mod words;
+mod zkcli;
 
 use crate::access::ClientSettings;
 use crate::client::{CommandWithOptions, OutputFormat, explain};
@@ -20,6 +22,7 @@ use builtins::ShellBuiltin;
 use clap::error::ErrorKind;
 use clap::{Args, Parser, Subcommand};
 use completion::ShellCompleter;
+use error::ShellError;
 use falconer_host::escape::{Escaped, escape_message};
 use falconer_runtime::logging::stderr_line;
 use history::ShellHistory;
@@ -38,15 +41,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+const SUCCESS: u8 = Exit::Clean as u8;
+
 /// Open an interactive shell that keeps one session.
 #[derive(Args, Debug)]
 pub struct Shell {
     #[command(flatten)]
     connect: ConnectOptions,
-    /// Treat a script as zkCli does: continue after errors, ask for no confirmation, exit with the
-    /// last command's status, and print `ls`, `get` and `create` in its format.
+    /// Accept only zkCli's commands, and treat a script as it does: continue after errors, ask for
+    /// no confirmation, exit with the last command's status, and print `ls`, `get` and `create` in
+    /// its format.
     #[arg(long)]
     zkcli: bool,
+    /// The one command to run, which zkCli.sh passes on from its own arguments.
+    #[arg(last = true, hide = true, requires = "zkcli")]
+    command: Vec<String>,
 }
 
 /// Commands available in the shell.
@@ -91,10 +100,15 @@ struct ShellState {
     /// True if watch events are printed (`printwatches`).
     print_watches: Arc<AtomicBool>,
     history: ShellHistory,
+    /// Commands have zkCli's grammar, also on a terminal.
+    is_zkcli: bool,
+    /// `close` or a rejected `addauth` has ended the session. zkCli opens another one only with
+    /// `connect`.
+    is_closed: bool,
 }
 
-/// Runs until the end of the input.
-pub(crate) fn run(shell: &Shell) -> Exit {
+/// Runs until the end of the input, and returns the exit code.
+pub(crate) fn run(shell: &Shell) -> u8 {
     let printer: ShellPrinter = Arc::new(Mutex::new(|line: String| {
         drop(writeln!(io::stdout(), "{line}"))
     }));
@@ -102,7 +116,7 @@ pub(crate) fn run(shell: &Shell) -> Exit {
         Ok(access) => access,
         Err(error) => {
             stderr_line!("{error}");
-            return error.exit();
+            return error.exit() as u8;
         }
     };
     let mut running = ShellState {
@@ -113,22 +127,29 @@ pub(crate) fn run(shell: &Shell) -> Exit {
         printer,
         print_watches: Arc::new(AtomicBool::new(true)),
         history: ShellHistory::default(),
+        is_zkcli: shell.zkcli,
+        is_closed: false,
     };
-    running.out.zkcli = shell.zkcli && !io::stdin().is_terminal();
-    let done = if io::stdin().is_terminal() {
-        running.run_interactive().map(|()| Exit::Clean)
-    } else {
+    let is_interactive = shell.command.is_empty() && io::stdin().is_terminal();
+    running.out.zkcli = shell.zkcli && !is_interactive;
+    let done = if is_interactive {
+        let done = running.run_interactive();
+        done.map(|()| SUCCESS).map_err(ShellError::from)
+    } else if shell.command.is_empty() {
         running.run_script()
+    } else {
+        let done = running.execute_words(shell.command.clone());
+        done.map(|_| SUCCESS)
     };
     if let Some(connection) = running.open.take() {
         connection.close();
     }
     match done {
-        Ok(exit) => exit,
-        Err(error) if error.is_closed_pipe() => Exit::Clean,
+        Ok(code) => code,
+        Err(error) if error.is_closed_pipe() => SUCCESS,
         Err(error) => {
             stderr_line!("{error}");
-            error.exit()
+            error.exit_code(shell.zkcli)
         }
     }
 }
@@ -136,7 +157,11 @@ pub(crate) fn run(shell: &Shell) -> Exit {
 impl ShellState {
     fn run_interactive(&mut self) -> Result<(), CliError> {
         self.connect()?;
-        let hint = "Type `help` for commands, Tab to complete commands and paths, Ctrl-D to exit.";
+        let hint = if self.is_zkcli {
+            "Type Tab to list and complete commands and paths, Ctrl-D to exit."
+        } else {
+            "Type `help` for commands, Tab to complete commands and paths, Ctrl-D to exit."
+        };
         writeln!(self.out, "Connected to {}. {hint}", self.access.server)?;
         self.out.flush()?;
         let config = Config::builder()
@@ -146,7 +171,7 @@ impl ShellState {
             .build();
         let mut editor: Editor<ShellCompleter, FileHistory> =
             Editor::with_config(config).map_err(other)?;
-        editor.set_helper(Some(ShellCompleter::new(self.open.clone())));
+        editor.set_helper(Some(ShellCompleter::new(self.open.clone(), self.is_zkcli)));
         if let Ok(mut printer) = editor.create_external_printer() {
             // If the terminal cannot be written to, the event is dropped.
             self.printer = Arc::new(Mutex::new(move |line: String| {
@@ -209,13 +234,25 @@ impl ShellState {
         Ok(ShellFlow::Continue)
     }
 
-    fn execute(&mut self, line: &str) -> Result<ShellFlow, CliError> {
-        let words =
-            words::split(line).ok_or_else(|| CliError::Usage("unterminated quote".into()))?;
+    fn execute(&mut self, line: &str) -> Result<ShellFlow, ShellError> {
+        let words = if self.is_zkcli {
+            words::split_as_zkcli(line).ok_or("a quote is not closed, or its word continues")
+        } else {
+            words::split(line).ok_or("unterminated quote")
+        };
+        let words = words.map_err(|why| CliError::Usage(why.into()))?;
         if words.is_empty() {
             return Ok(ShellFlow::Continue);
         }
         self.history.push(line);
+        self.execute_words(words)
+    }
+
+    fn execute_words(&mut self, mut words: Vec<String>) -> Result<ShellFlow, ShellError> {
+        let has_password = has_password(&words[..words.len().min(2)].join(" "));
+        if self.is_zkcli {
+            words = zkcli::translate(words)?;
+        }
         let typed =
             match ShellLine::try_parse_from(with_two_dashes(words.into_iter().map(Into::into))) {
                 Ok(line) => line.command,
@@ -230,17 +267,14 @@ impl ShellState {
                     return Ok(ShellFlow::Continue);
                 }
                 // clap's message would quote the credentials.
-                Err(_) if has_password(line) => {
-                    return Err(CliError::Usage("usage: addauth SCHEME CREDENTIALS".into()));
+                Err(_) if has_password => {
+                    let usage = "usage: addauth SCHEME CREDENTIALS";
+                    return Err(CliError::Usage(usage.into()).into());
                 }
                 Err(error) => {
-                    return Err(CliError::Usage(
-                        error
-                            .to_string()
-                            .trim_start_matches("error: ")
-                            .trim_end()
-                            .into(),
-                    ));
+                    let message = error.to_string();
+                    let message = message.trim_start_matches("error: ").trim_end();
+                    return Err(CliError::Usage(message.into()).into());
                 }
             };
         match typed {
@@ -262,6 +296,9 @@ impl ShellState {
 
     /// Opens a session unless a live one exists.
     fn connect(&mut self) -> Result<(), CliError> {
+        if self.is_zkcli && self.is_closed {
+            return Err(CliError::Failed("Not connected; use `connect`".into()));
+        }
         if self
             .open
             .borrow()

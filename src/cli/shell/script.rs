@@ -1,7 +1,7 @@
 //! Runs the commands in a file or pipe. The exit code is 0 only if the whole script has run.
 
-use super::{ShellFlow, ShellState, words};
-use crate::Exit;
+use super::error::ShellError;
+use super::{SUCCESS, ShellFlow, ShellState, words};
 use crate::error::CliError;
 use crate::terminal::input::NODE_INPUT_BYTES_MAX;
 use crate::terminal::interrupt;
@@ -11,35 +11,39 @@ use std::io::{self, BufRead, Read};
 impl ShellState {
     /// Stops at the first error. As zkCli, it continues instead, and returns the exit code of the
     /// last command before the end or `quit`.
-    pub(super) fn run_script(&mut self) -> Result<Exit, CliError> {
-        let mut script = Script::default();
-        let mut exit = Exit::Clean;
+    pub(super) fn run_script(&mut self) -> Result<u8, ShellError> {
+        let mut script = Script {
+            has_comments: !self.is_zkcli,
+            line_number: 0,
+        };
+        let mut code = SUCCESS;
         while let Some(line) = script.next_command()? {
             match self.execute(&line) {
                 Ok(ShellFlow::Quit) => break,
-                Ok(ShellFlow::Continue) => exit = Exit::Clean,
-                Err(error) if error.is_closed_pipe() => return script.end_after_closed_pipe(),
+                Ok(ShellFlow::Continue) => code = SUCCESS,
+                Err(error) if error.is_closed_pipe() => return Ok(script.end_after_closed_pipe()?),
                 Err(error) => {
                     stderr_line!("line {}:", script.line_number);
-                    if !self.out.zkcli {
+                    if !self.is_zkcli || matches!(error, ShellError::EndsZkCli(_)) {
                         return Err(error);
                     }
                     stderr_line!("{error}");
-                    exit = error.exit();
+                    code = error.exit_code(self.is_zkcli);
                 }
             }
             // A signal that the command has deferred ends the script too.
             if let Some(signal) = interrupt::take_signal() {
-                return Err(CliError::Signal(signal));
+                return Err(CliError::Signal(signal).into());
             }
         }
-        Ok(exit)
+        Ok(code)
     }
 }
 
 /// The lines of standard input. A command may read from it too.
-#[derive(Default)]
 struct Script {
+    /// To zkCli, `#` is an unknown command.
+    has_comments: bool,
     line_number: usize,
 }
 
@@ -60,19 +64,20 @@ impl Script {
             }
             let text = String::from_utf8(bytes).map_err(|_| error("not UTF-8 text"))?;
             let line = text.trim_end_matches(['\n', '\r']);
-            if !line.trim().is_empty() && !line.trim_ascii_start().starts_with('#') {
+            let is_comment = self.has_comments && line.trim_ascii_start().starts_with('#');
+            if !line.trim().is_empty() && !is_comment {
                 return Ok(Some(line.into()));
             }
         }
     }
 
     /// A reader such as `head` may stop early, but that must not skip commands unnoticed.
-    fn end_after_closed_pipe(&mut self) -> Result<Exit, CliError> {
+    fn end_after_closed_pipe(&mut self) -> Result<u8, CliError> {
         let is_quit = |line: &String| {
             words::split(line).is_some_and(|words| words == ["quit"] || words == ["exit"])
         };
         match self.next_command()?.filter(|line| !is_quit(line)) {
-            None => Ok(Exit::Clean),
+            None => Ok(SUCCESS),
             Some(_) => Err(CliError::Failed(format!(
                 "standard output was closed; the commands from line {} on were not run",
                 self.line_number

@@ -12,13 +12,22 @@ pub(super) fn split(line: &str) -> Option<Vec<String>> {
         || rest.starts_with("# ")
         || (words.is_empty() && rest.starts_with('#')))
     {
-        let (word, length) = match rest.as_bytes()[0] {
-            quote @ (b'"' | b'\'') => quoted(rest, quote.into())?,
-            _ => {
-                let length = word_ends(rest).next()?;
-                (rest[..length].to_owned(), length)
-            }
-        };
+        // If the word continues after its quote, as in "say \"hi\"", POSIX rules give what was
+        // meant.
+        let (word, length) = first_word(rest).or_else(|| first_posix_word(rest))?;
+        words.push(word);
+        rest = rest[length..].trim_ascii_start();
+    }
+    Some(words)
+}
+
+/// Like [`split`], without comments. Also returns `None` for a word that continues after its quote:
+/// zkCli cuts `"/a"/b` in two, and acts on `/a`.
+pub(super) fn split_as_zkcli(line: &str) -> Option<Vec<String>> {
+    let mut words = Vec::new();
+    let mut rest = line.trim_ascii();
+    while !rest.is_empty() {
+        let (word, length) = first_word(rest)?;
         words.push(word);
         rest = rest[length..].trim_ascii_start();
     }
@@ -36,14 +45,19 @@ pub(super) fn quote(path: &str) -> Option<String> {
     Some(format!("{quote}{path}{quote}"))
 }
 
-/// Returns the quoted word at the start of `text`, and its length in `text`.
-fn quoted(text: &str, quote: char) -> Option<(String, usize)> {
-    let (word, after) = text[1..].split_once(quote)?;
-    if word_ends(after).next() == Some(0) {
-        return Some((word.to_owned(), word.len() + 2));
-    }
-    // The word continues after the quote, as in "say \"hi\"". zkCli would cut it there and lose the
-    // rest; POSIX rules give what was meant.
+/// Returns the word at the start of `text` and its length in `text`, or `None` if it starts with a
+/// quote and does not end at the next one.
+fn first_word(text: &str) -> Option<(String, usize)> {
+    let quote @ (b'"' | b'\'') = text.as_bytes()[0] else {
+        let length = word_ends(text).next()?;
+        return Some((text[..length].to_owned(), length));
+    };
+    let (word, after) = text[1..].split_once(char::from(quote))?;
+    (word_ends(after).next() == Some(0)).then(|| (word.to_owned(), word.len() + 2))
+}
+
+/// Like [`first_word`], by the rules of a POSIX shell.
+fn first_posix_word(text: &str) -> Option<(String, usize)> {
     let length = posix_word_length(text);
     Some((shlex::split(&text[..length])?.pop()?, length))
 }

@@ -150,7 +150,7 @@ def test_a_subtree_with_very_long_paths_is_deleted(make_server, apache):
     assert not wire.open_session(server.port).exists("/long")
 
 
-@pytest.mark.parametrize(("ending", "code"), [("quit\n", 1), ("# comment\n", 1), ("", 1), ("ls /\nquit\n", 0)])
+@pytest.mark.parametrize(("ending", "code"), [("quit\n", 1), ("# comment\n", 127), ("", 1), ("ls /\nquit\n", 0)])
 def test_a_zkcli_script_exits_with_the_code_of_its_last_command(server, ending, code):
     done = falconer("shell", "--zkcli", "--server", server.hosts, stdin=f"create /missing/parent x\n{ending}".encode(), code=code)
     assert done.stderr.count(b"Node does not exist") == 1
@@ -199,7 +199,7 @@ def test_a_signal_in_the_middle_is_a_failure(server, base, kazoo, command, stop)
         "cp": (["cp", "-r", f"{base}/from", f"{base}/to"], b""),
         "load": (["load", f"{base}/to"], falconer("dump", f"{base}/from", "--server", server.hosts).stdout),
         "mirror": (["mirror", f"{base}/from", f"{base}/to", "--once"], b""),
-        "shell": (["shell", "--zkcli"], f"cp -r {base}/from {base}/to\ncreate {base}/next\n".encode()),
+        "shell": (["shell"], f"cp -r {base}/from {base}/to\ncreate {base}/next\n".encode()),
     }[command]
 
     def interrupt(opcode, request):
