@@ -57,6 +57,10 @@ pub enum ImportWarning {
         "{path} is a TTL node of ZooKeeper 3.5.3 (emulate353TTLNodes): such nodes would be missing, so create them again first"
     )]
     OldTtl { path: String },
+    #[error(
+        "sessions of the server with myid 255 have ids that look like TTLs: {sessions} sessions and their {nodes} ephemeral nodes would be missing, as if they had expired"
+    )]
+    SessionsLikeTtls { sessions: usize, nodes: usize },
     #[error("{file}: zxid {next} follows {last}: transactions between them are missing")]
     Gap {
         file: String,
@@ -431,6 +435,11 @@ impl ZkReplay {
                 damage,
                 used: self.snapshot.clone(),
             });
+        }
+        let (sessions, nodes) = self.tree.end_sessions_like_ttls(self.last);
+        if sessions > 0 {
+            self.doubts
+                .push(ImportWarning::SessionsLikeTtls { sessions, nodes });
         }
         let orphans = self.tree.delete_orphans(self.last);
         self.update_system_nodes();

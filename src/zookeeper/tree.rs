@@ -8,7 +8,7 @@
 use super::digest::TreeDigest;
 use super::txn::{ZkTxn, ZkTxnOp};
 use falconer_core::acl::ip_matches;
-use falconer_tree::owner::NodeOwner;
+use falconer_tree::owner::{NodeOwner, is_session};
 use falconer_tree::path;
 use falconer_wire::jute;
 use falconer_wire::record::Acl;
@@ -104,6 +104,8 @@ pub struct ZkNode {
 pub struct ZkTree {
     /// Nodes by path, with the root as `/`. Parents sort before their children.
     nodes: BTreeMap<Box<str>, ZkNode>,
+    /// The nodes of each owner. That includes TTLs, because the ids of the sessions of server 255
+    /// can look like them.
     ephemerals: BTreeMap<i64, BTreeSet<Box<str>>>,
     /// Session timeouts in milliseconds.
     sessions: BTreeMap<i64, i32>,
@@ -137,13 +139,17 @@ impl ZkTree {
         self.sessions.contains_key(&id)
     }
 
+    fn is_missing_session(&self, owner: i64) -> bool {
+        is_session(owner) && !self.has_session(owner)
+    }
+
     /// Returns the number of nodes, excluding ephemeral nodes whose session does not exist.
     pub fn live_node_count(&self) -> usize {
         self.nodes.len()
             - self
                 .ephemerals
                 .iter()
-                .filter(|(id, _)| !self.has_session(**id))
+                .filter(|(id, _)| self.is_missing_session(**id))
                 .map(|(_, owned)| owned.len())
                 .sum::<usize>()
     }
@@ -241,8 +247,11 @@ impl ZkTree {
             return false;
         }
         self.digest.add(item(path, &node));
-        if let NodeOwner::Session(id) = NodeOwner::of(node.stat.owner) {
-            self.ephemerals.entry(id).or_default().insert(path.into());
+        if let NodeOwner::Session(_) | NodeOwner::Ttl(_) = NodeOwner::of(node.stat.owner) {
+            self.ephemerals
+                .entry(node.stat.owner)
+                .or_default()
+                .insert(path.into());
         }
         self.nodes.insert(path.into(), node);
         true
@@ -270,9 +279,8 @@ impl ZkTree {
             return;
         };
         self.digest.remove(item(path, &node));
-        if let NodeOwner::Session(id) = NodeOwner::of(node.stat.owner)
-            && let Some(owned) = self.ephemerals.get_mut(&id)
-        {
+        let id = node.stat.owner;
+        if let Some(owned) = self.ephemerals.get_mut(&id) {
             owned.remove(path);
             if owned.is_empty() {
                 self.ephemerals.remove(&id);
@@ -337,11 +345,20 @@ impl ZkTree {
             .ephemerals
             .keys()
             .copied()
-            .filter(|id| !self.has_session(*id))
+            .filter(|id| self.is_missing_session(*id))
             .collect();
         gone.iter()
             .map(|id| self.delete_ephemerals(*id, zxid))
             .sum()
+    }
+
+    /// Ends the sessions whose ids look like a TTL, which a node of ours cannot have as its owner.
+    /// Returns their number and that of their ephemeral nodes.
+    pub(super) fn end_sessions_like_ttls(&mut self, zxid: Zxid) -> (usize, usize) {
+        let ended = self.sessions.extract_if(.., |id, _| !is_session(*id));
+        let ended: Vec<i64> = ended.map(|(id, _)| id).collect();
+        let nodes = ended.iter().map(|id| self.delete_ephemerals(*id, zxid));
+        (ended.len(), nodes.sum())
     }
 
     fn operation(&mut self, txn: &ZkTxn<'_>, op: &ZkTxnOp<'_>) {

@@ -6,6 +6,7 @@ import zlib
 
 import pytest
 import servers
+import wire
 from copies import falconer
 from sessions import end, kazoo_client
 
@@ -129,3 +130,27 @@ def test_ttl_nodes_of_zookeeper_353_are_not_dropped_silently(tmp_path):
     contents = snapshot[: snapshot.index(end_of_nodes, snapshot.index(owner)) + len(end_of_nodes)].replace(owner, old_owner)
     (tmp_path / "snapshot.6b").write_bytes(contents + struct.pack(">q", zlib.adler32(contents)) + end_of_nodes)
     assert "emulate353TTLNodes" in refusal("--from", tmp_path, "--data-dir", tmp_path / "new")
+
+
+def test_session_ids_that_look_like_ttls(make_server, tmp_path):
+    """Server 255 has such ids during the first hours after its machine has booted."""
+    closed, still_open = 0xFF00_0012_3456_0000, 0xFF00_0012_3456_0001
+
+    def create(path, is_ephemeral, parent_cversion):
+        return wire.string(path) + wire.buffer(b"") + wire.acl_list(wire.OPEN) + wire.boolean(is_ephemeral) + wire.i32(parent_cversion)
+
+    transactions = [
+        (closed, wire.CREATE_SESSION, wire.i32(30_000)),
+        (still_open, wire.CREATE_SESSION, wire.i32(30_000)),
+        (closed, wire.CREATE, create("/kept", False, 1)),
+        (closed, wire.CREATE, create("/of-closed", True, 2)),
+        (still_open, wire.CREATE, create("/of-open", True, 3)),
+        (closed, wire.CLOSE_SESSION, b""),
+    ]
+    logged = [struct.pack(">Qiqqi", session, 0, zxid, 1, kind) + record for zxid, (session, kind, record) in enumerate(transactions, 1)]
+    rewrite_log(tmp_path, lambda _: logged)
+    server = make_server({})
+    arguments = ("--from", tmp_path, "--data-dir", server.data_dir)
+    assert "myid 255 have ids that look like TTLs: 1 sessions and their 1 ephemeral nodes" in refusal(*arguments)
+    falconer("import", *arguments, "--accept-doubts")
+    assert children(server, "/") == {"kept", "zookeeper"}
