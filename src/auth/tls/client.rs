@@ -21,7 +21,16 @@ pub fn client_config(
         versions: Vec::new(),
         ciphers: Vec::new(),
     };
-    let (provider, versions) = provider(&policy)?;
+    client_config_within(&policy, trusted, own)
+}
+
+/// Like [`client_config`], with only the versions and cipher suites of `policy`.
+pub fn client_config_within(
+    policy: &TlsPolicy,
+    trusted: &KeyStore,
+    own: Option<&KeyStore>,
+) -> Result<Arc<ClientConfig>, TlsConfigError> {
+    let (provider, versions) = provider(policy)?;
     let own = own
         .map(|own| certified_key(own, TlsRole::Client))
         .transpose()?;

@@ -57,7 +57,7 @@ pub fn check_chain(
     at_unix_s: u64,
 ) -> Result<(), BadCertificate> {
     let (own, others) = chain.split_first().ok_or(BadCertificate::Unusable)?;
-    let trust = TrustStore::new(trusted).map_err(|_| BadCertificate::Foreign)?;
+    let trust = TrustStore::new(trusted, TlsRole::Server).map_err(|_| BadCertificate::Foreign)?;
     Ok(trust.verify(
         own,
         others,

@@ -154,7 +154,7 @@ impl PeerTlsConfig {
         listens.send_tls13_tickets = 0;
         listens.session_storage = Arc::new(NoServerSessionStorage {});
         let verification = trusted.map(|store| {
-            TrustStore::new(store).map(|trust| {
+            TrustStore::new(store, TlsRole::Peer).map(|trust| {
                 Arc::new(PeerVerification {
                     trust,
                     checks_names,

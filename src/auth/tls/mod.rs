@@ -26,12 +26,13 @@ mod revocation;
 mod session;
 mod store;
 mod trust;
+mod trust_settings;
 
 pub use acceptor::reverify_client;
 pub use acceptor::{ClientAuth, TlsAcceptor, TlsPolicy};
 pub use certificate::Certificate;
 pub use client::skip_host_verification;
-pub use client::{client_config, meaning};
+pub use client::{client_config, client_config_within, meaning};
 pub use error::{KeyStoreError, TlsConfigError};
 pub use expiry::CertificateTerm;
 pub use inspect::{CertificateSummary, HandshakeProbe, check_chain, is_for};

@@ -2,7 +2,9 @@
 //! The format is detected from the content. Errors never contain a password.
 
 use super::error::KeyStoreError;
+use super::identity::TlsRole;
 use super::password::{self, utf16};
+use super::trust_settings::{self, TrustedRoles};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use der::asn1::OctetString;
@@ -17,6 +19,7 @@ use rustls::pki_types::{
     CertificateDer, PrivateKeyDer, PrivatePkcs1KeyDer, PrivatePkcs8KeyDer, PrivateSec1KeyDer,
 };
 use sha1::{Digest, Sha1};
+use std::collections::HashSet;
 
 /// The contents of a key store or trust store.
 #[derive(Default)]
@@ -28,6 +31,24 @@ pub struct KeyStore {
     pub trusted: Vec<CertificateDer<'static>>,
     /// DER revocation lists. Only PEM files can contain them.
     pub revocations: Vec<Vec<u8>>,
+    /// Those of `trusted` for which the file says whom they may authenticate.
+    pub(super) limited: Vec<(CertificateDer<'static>, TrustedRoles)>,
+}
+
+impl KeyStore {
+    /// Returns the entries that may authenticate the other side if it has `role`.
+    pub(super) fn trusted_for(&self, role: TlsRole) -> Vec<CertificateDer<'static>> {
+        let excluded = self
+            .limited
+            .iter()
+            .filter(|(_, roles)| !roles.includes(role));
+        let excluded: HashSet<&[u8]> = excluded.map(|(entry, _)| &entry[..]).collect();
+        let allowed = self
+            .trusted
+            .iter()
+            .filter(|entry| !excluded.contains(&entry[..]));
+        allowed.cloned().collect()
+    }
 }
 
 const JKS_MAGIC: [u8; 4] = [0xfe, 0xed, 0xfe, 0xed];
@@ -66,8 +87,12 @@ pub(super) fn read_pem(bytes: &[u8], password: &str) -> Result<KeyStore, KeyStor
             STANDARD.decode(digits).map_err(|_| KeyStoreError::Damaged)
         };
         match label {
-            "CERTIFICATE" | "TRUSTED CERTIFICATE" | "X509 CERTIFICATE" => {
-                store.certificates.push(der()?.into())
+            "CERTIFICATE" | "X509 CERTIFICATE" => store.certificates.push(der()?.into()),
+            "TRUSTED CERTIFICATE" => {
+                let (certificate, roles) =
+                    trust_settings::split(&der()?).ok_or(KeyStoreError::Damaged)?;
+                store.certificates.push(certificate.clone());
+                store.limited.push((certificate, roles));
             }
             "PRIVATE KEY" => store.keys.push(PrivatePkcs8KeyDer::from(der()?).into()),
             "ENCRYPTED PRIVATE KEY" => store

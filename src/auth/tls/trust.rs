@@ -91,14 +91,15 @@ pub(super) struct TrustStore {
 }
 
 impl TrustStore {
-    pub(super) fn new(store: &KeyStore) -> Result<TrustStore, TlsConfigError> {
+    /// Takes the entries that may authenticate the other side, which has `role`.
+    pub(super) fn new(store: &KeyStore, role: TlsRole) -> Result<TrustStore, TlsConfigError> {
+        let trusted = store.trusted_for(role);
         let revoked = revoked_entries(store)?;
         let mut all = RootCertStore::empty();
         let mut anchors = RootCertStore::empty();
-        all.add_parsable_certificates(store.trusted.iter().cloned());
+        all.add_parsable_certificates(trusted.iter().cloned());
         anchors.add_parsable_certificates(
-            store
-                .trusted
+            trusted
                 .iter()
                 .filter(|der| is_ca(der) && !revoked.contains(der))
                 .cloned(),
@@ -114,7 +115,7 @@ impl TrustStore {
         Ok(TrustStore {
             anchors,
             revocations,
-            pinned: store.trusted.clone(),
+            pinned: trusted,
             revoked,
             subjects: all.subjects(),
         })
@@ -366,7 +367,7 @@ impl ClientVerifier {
         mandatory: bool,
     ) -> Result<ClientVerifier, TlsConfigError> {
         Ok(ClientVerifier {
-            store: TrustStore::new(trusted)?,
+            store: TrustStore::new(trusted, TlsRole::Client)?,
             mandatory,
         })
     }
@@ -409,7 +410,7 @@ impl ServerVerifier {
         checks_name: bool,
     ) -> Result<ServerVerifier, TlsConfigError> {
         Ok(ServerVerifier {
-            store: TrustStore::new(trusted)?,
+            store: TrustStore::new(trusted, TlsRole::Server)?,
             checks_name,
         })
     }

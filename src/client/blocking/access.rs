@@ -5,10 +5,10 @@
 //! passwords that other users can read.
 
 use super::error::CliError;
+use super::java_client;
 use super::saved_passwords::{PasswordsWithheld, SavedPasswords};
 use crate::config::password::is_open;
-use crate::config::properties::java_properties;
-use crate::config::{jaas, text_file};
+use crate::config::text_file;
 use crate::{Password, SaslLogin, TlsError, TlsSettings};
 use falconer_auth::tls::{KeyStore, skip_host_verification};
 use falconer_wire::shell;
@@ -161,7 +161,7 @@ impl ClientSettings {
         if text_file::is_toml(file, &text) {
             ClientSettings::from_toml(&text, file)
         } else {
-            ClientSettings::from_properties(&text, file)
+            java_client::read(&text).map_err(|why| usage(format!("{}: {why}", file.display())))
         }
     }
 
@@ -221,47 +221,6 @@ impl ClientSettings {
             password_file: here(tls.password_file),
             ..access.tls
         };
-        Ok(access)
-    }
-
-    /// Reads the properties of the Java client, with or without the prefix `zookeeper.`.
-    fn from_properties(text: &str, file: &Path) -> Result<ClientSettings, CliError> {
-        let all = java_properties(text);
-        let get = |key: &str| {
-            all.get(&format!("zookeeper.{key}"))
-                .or(all.get(key))
-                .filter(|value| !value.is_empty())
-                .cloned()
-        };
-        let equals =
-            |key: &str, what: &str| get(key).is_some_and(|value| value.eq_ignore_ascii_case(what));
-        let path = |key: &str| get(key).map(PathBuf::from);
-        let mut access = ClientSettings::default();
-        if equals("client.secure", "true") {
-            access.verifies_host = !equals("ssl.hostnameVerification", "false");
-            access.tls = TlsSettings {
-                trust: path("ssl.trustStore.location"),
-                trust_password: Password(get("ssl.trustStore.password").unwrap_or_default()),
-                trust_password_file: path("ssl.trustStore.passwordPath"),
-                certificate: path("ssl.keyStore.location"),
-                password: Password(get("ssl.keyStore.password").unwrap_or_default()),
-                password_file: path("ssl.keyStore.passwordPath"),
-                ..access.tls
-            };
-            if access.tls.trust.is_none() {
-                return Err(usage(format!(
-                    "{}: client.secure needs ssl.trustStore.location to verify the server",
-                    file.display()
-                )));
-            }
-        }
-        if let Some(logins) =
-            path("java.security.auth.login.config").filter(|_| !equals("sasl.client", "false"))
-        {
-            let section = get("sasl.clientconfig").unwrap_or_else(|| "Client".into());
-            let login = jaas::client_login(&text_file::read(&logins).map_err(usage)?, &section);
-            access.sasl = Some(login.map_err(|why| usage(format!("{} {why}", logins.display())))?);
-        }
         Ok(access)
     }
 

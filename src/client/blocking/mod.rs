@@ -7,6 +7,7 @@ pub mod error;
 pub mod four_letters;
 #[cfg(feature = "http")]
 pub mod http;
+mod java_client;
 pub mod login;
 pub mod saved_passwords;
 #[cfg(feature = "clap")]

@@ -124,7 +124,8 @@ impl TlsSettings {
     /// Builds a client-side configuration from the same files, for example to query other servers.
     pub fn client(&self, files: &TlsFiles) -> Result<Arc<ClientConfig>, TlsError> {
         let (own, trust) = self.stores(files)?;
-        tls::client_config(&trust, self.certificate.as_ref().map(|_| &own))
+        let own = self.certificate.as_ref().map(|_| &own);
+        tls::client_config_within(&self.policy, &trust, own)
             .map_err(|error| self.attribute_error(error))
     }
 
