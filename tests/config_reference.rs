@@ -3,7 +3,7 @@
 //! rewrites the pages.
 //!
 //! zookeeper_keys.txt has the page's headings and keys: those in ZooKeeper's administrator's guide,
-//! those that the classes of ZooKeeper 3.9.3 read, and Falconer's own.
+//! those that the classes of ZooKeeper 3.9 and 3.10 read, and Falconer's own.
 
 use falconer_config::settings_reference::settings_by_subject;
 use falconer_config::zoo_reference::{property_exceptions, zoo_key_table};
@@ -138,6 +138,10 @@ fn context(key: &str) -> String {
         "admin.needClientAuth" => format!("{CLIENT_TLS}admin.forceHttps=true\n"),
         "admin.portUnification" | "admin.forceHttps" | "client.portUnification" => {
             CLIENT_TLS.into()
+        }
+        "ssl.server.trustStore.location" => CLIENT_TLS.into(),
+        _ if has_prefix(&["ssl.server."]) => {
+            format!("{CLIENT_TLS}ssl.server.trustStore.location=tests/tls/ca.pem\n")
         }
         "portUnification" => format!("{PEERS}{PEER_TLS}peerSecretFile=DIR/secret\n"),
         _ if has_prefix(&["ssl.quorum.", "sslQuorum"]) => format!("{PEERS}{PEER_TLS}"),

@@ -1,6 +1,6 @@
 //! Tests of what ZooKeeper tolerates in a configuration, of Java system properties, of the check
 //! that every listener provides every requested protection, and of secrets in output.
-//! tests/interop/configuration/test_field_configs.py makes the comparisons with Java and bash.
+//! tests/interop/configuration makes the comparisons with Java and bash.
 
 use falconer_config::{ConfigSources, LoadOptions, LoadedSettings, SETTINGS, load_with};
 use std::os::unix::fs::PermissionsExt;
@@ -289,97 +289,89 @@ fn system_properties_have_zookeepers_precedence() {
 }
 
 #[test]
-fn a_script_is_not_run_and_its_unknown_parts_are_reported() {
+fn a_line_that_is_no_plain_assignment_is_refused_and_not_run() {
     let dir = ConfigDir::new();
-    let with = |script: &str, lines: &str| dir.write("java.env", script).zoo(lines, &[]);
-    for script in [
+    for line in [
         "JVMFLAGS=\"-Dzookeeper.skipACL=$(touch DIR/ran; echo yes)\"",
-        "V=`touch DIR/ran`\nJVMFLAGS=-Dzookeeper.skipACL=$V",
-        "if grep -q a /x; then\n  export JVMFLAGS=-Dzookeeper.skipACL=yes\nfi",
-        "JVMFLAGS=-Dzookeeper.skipACL=yes\n[ $(id -u) = 0 ] && JVMFLAGS=",
-        "grep -q a /x && return\nJVMFLAGS=-Dzookeeper.skipACL=yes",
-        "f() {\n  JVMFLAGS=-Dzookeeper.skipACL=yes\n}",
-        "case $X in\n a) JVMFLAGS=-Dzookeeper.skipACL=yes ;;\nesac",
-        "cat <<EOF\nJVMFLAGS=-Dzookeeper.skipACL=yes\nEOF",
+        "V=`touch DIR/ran`",
+        "if true; then JVMFLAGS=-Dzookeeper.skipACL=yes; fi",
+        ". DIR/more.env",
+        "eval JVMFLAGS=a",
+        "read JVMFLAGS <DIR/flags",
+        "JVMFLAGS=-Xmx1g -Dzookeeper.skipACL=yes",
+        "JVMFLAGS=a true",
+        "JVMFLAGS=${OTHER/a/b}",
+        "JVMFLAGS=$'a'",
+        "JVMFLAGS=$1",
+        "JAAS=~/jaas.conf",
+        "export -n JVMFLAGS",
+        "unset JVMFLAGS",
     ] {
-        assert_fails(
-            with(script, ""),
-            "zookeeper.skipACL depends on a condition or a command",
-        );
-        assert!(!with(script, "skipACL=no").unwrap().config.features.skip_acl);
+        dir.write("java.env", &format!("A='two\nlines'\n{line}\nB=1\n"));
+        assert_fails(dir.zoo("", &[]), "java.env:3: not a plain assignment");
+        assert_fails(dir.zoo("", &[]), "zkServer.sh");
     }
-    let harmless = "JVMFLAGS=-Dzookeeper.snapCount=7\nif true; then JVMFLAGS=\"$JVMFLAGS -Djava.rmi.server.hostname=$(hostname)\"; fi";
-    let loaded = with(harmless, "").unwrap();
-    assert_eq!(
-        (loaded.config.data.snapshot_txns, loaded.warnings),
-        (7, vec![])
-    );
-    assert_warns(
-        &with("\n. /etc/more.env", "").unwrap(),
-        "java.env:2: ignoring this command",
-    );
-    assert_warns(
-        &with("JVMFLAGS=-Xmx1g -Dzookeeper.skipACL=yes", "").unwrap(),
-        "java.env:1: ignoring this command",
-    );
-    assert_fails(
-        with("JVMFLAGS=$(cat flags)", ""),
-        "java.env:1: a word of JVMFLAGS is a command's output",
-    );
-    assert_fails(
-        with("\nJVMFLAGS=\"-Xmx1g", ""),
-        "java.env:2: unterminated quote",
-    );
     assert!(!dir.0.path().join("ran").exists());
+    for (script, message) in [
+        ("\nJVMFLAGS=\"-Xmx1g", "java.env:2: unterminated quote"),
+        (
+            "STORE=/$HOSTNAME.jks",
+            "java.env:1: uses a variable of the shell",
+        ),
+        ("export\u{a0}A=1", "a no-break space (U+00A0)"),
+    ] {
+        assert_fails(dir.write("java.env", script).zoo("", &[]), message);
+    }
 }
 
 #[test]
-fn a_script_sets_what_the_shell_would_set() {
+fn a_command_on_the_data_only_warns_about_a_script() {
     let dir = ConfigDir::new();
-    dir.write("more.env", "JVMFLAGS=-Dzookeeper.snapCount=7");
-    for script in [
-        "eval \"JVMFLAGS='-Xmx1g SET'\"",
-        "JVMFLAGS=$'SET'",
-        ": ${JVMFLAGS:=SET}",
-        ". DIR/more.env",
-        "[ -f $ZOOCFGDIR/more.env ] && source $ZOOCFGDIR/more.env",
-        "JVMFLAGS=SET\n[ -f DIR/missing ] && JVMFLAGS=",
-        "[ -d DIR/missing ] ||\n  JVMFLAGS=SET",
-        "if [ -z \"$JVMFLAGS\" ]; then\n  export JVMFLAGS=SET\nfi",
-        "if [ \"x$JVMFLAGS\" != x ]; then JVMFLAGS=a; elif [[ -n '' ]]; then JVMFLAGS=b; else JVMFLAGS=SET; fi",
-        "JVMFLAGS=SET\n[ a = b ] && if [ a = b ]; then JVMFLAGS=a; else JVMFLAGS=b; fi",
-        "JVMFLAGS=SET\nif [ ! -e DIR/missing ]; then return; fi\nJVMFLAGS=",
+    // The key store and the peer secret would be in the file that the script includes.
+    dir.write("java.env", ". DIR/tls.sh\nJVMFLAGS=-Dzookeeper.snapCount=7");
+    let lines = "secureClientPort=2281\nsslQuorum=true\nserver.1=a:1:2\nserver.2=b:1:2";
+    assert_fails(dir.zoo(lines, &[]), "java.env:1: not a plain assignment");
+    let loaded = falconer_config::load_for_data(&ConfigSources {
+        file: Some(dir.0.path().join("zoo.cfg")),
+        ..ConfigSources::default()
+    })
+    .unwrap();
+    assert_eq!(loaded.config.data.snapshot_txns, 7);
+    assert_eq!(loaded.warnings.len(), 1);
+    assert_warns(&loaded, "java.env:1: not a plain assignment");
+}
+
+#[test]
+fn the_trust_store_for_clients_replaces_the_common_one_with_its_password() {
+    let lines = format!(
+        "secureClientPort=2281\nssl.server.trustStore.location=tests/tls/trust.jks\n{STORES}\
+         ssl.trustStore.password=other"
+    );
+    let tls = ConfigDir::new().zoo(&lines, &[]).unwrap().config.tls;
+    assert_eq!(tls.trust, Some("tests/tls/trust.jks".into()));
+    assert_eq!(tls.trust_password.0, "");
+}
+
+#[test]
+fn the_revocation_property_of_the_jvm_is_a_request() {
+    let dir = ConfigDir::new();
+    let flags = ["com.sun.net.ssl.checkRevocation=true"];
+    let tls = format!("secureClientPort=2281\n{STORES}");
+    assert_fails(dir.zoo(&tls, &flags), "com.sun.net.ssl.checkRevocation");
+    assert!(dir.zoo(&format!("{tls}ssl.crl=false"), &flags).is_ok());
+    assert!(dir.zoo("", &flags).is_ok());
+}
+
+#[test]
+fn an_invisible_character_in_toml_is_named() {
+    let dir = ConfigDir::new();
+    for text in [
+        "[data]\ndir\u{a0}= 'a'",
+        "[data]\n\u{a0}dir = 'a'",
+        "[data]\ndir =\u{a0}'a'",
     ] {
-        let loaded = dir
-            .write(
-                "java.env",
-                &script.replace("SET", "-Dzookeeper.snapCount=7"),
-            )
-            .zoo("", &[])
-            .unwrap();
-        assert_eq!(
-            (loaded.config.data.snapshot_txns, loaded.warnings),
-            (7, vec![]),
-            "{script}"
-        );
-        let mut bash = std::process::Command::new("bash");
-        bash.args(["-c", ". $ZOOCFGDIR/java.env; echo $JVMFLAGS"])
-            .env("ZOOCFGDIR", dir.0.path())
-            .env_remove("JVMFLAGS");
-        assert!(
-            bash.output()
-                .unwrap()
-                .stdout
-                .ends_with(b"-Dzookeeper.snapCount=7\n"),
-            "{script}"
-        );
-    }
-    dir.write("unknown.sh", "cat <<EOF\nit's\nEOF");
-    for script in [". DIR/java.env", ". DIR/unknown.sh"] {
-        assert_warns(
-            &dir.write("java.env", script).zoo("", &[]).unwrap(),
-            "java.env:1: ignoring this command",
-        );
+        let loaded = dir.write("f.toml", text).load("f.toml", &[], false);
+        assert_fails(loaded, "a no-break space (U+00A0)");
     }
 }
 
@@ -658,9 +650,7 @@ fn no_output_contains_a_secret() {
         let mistakes = format!("{zoo}={SECRET}\n{zoo}=u:{SECRET}\n{zoo}x={SECRET}\n{key}={SECRET}");
         dir.write(
             "java.env",
-            &format!(
-                "JVMFLAGS='-D{zoo}={SECRET} -Dzookeeper.{zoo}=v:{SECRET}'\nX=1 -D{zoo}={SECRET}"
-            ),
+            &format!("JVMFLAGS='-D{zoo}={SECRET} -Dzookeeper.{zoo}=v:{SECRET}'"),
         );
         outputs.extend(dir.zoo(&mistakes, &[]).unwrap().warnings);
         errors.push(dir.load("zoo.cfg", &[], true));

@@ -236,7 +236,8 @@ impl Export {
             config: self.config.clone(),
             ..Serve::default()
         };
-        let Settings { data, ensemble, .. } = falconer_config::load(&serve.sources())
+        let Settings { data, ensemble, .. } = serve
+            .load_for_data()
             .map_err(|error| error.to_string())?
             .config;
         match ensemble {

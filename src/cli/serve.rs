@@ -193,6 +193,15 @@ impl Serve {
         Ok(loaded)
     }
 
+    /// Loads the configuration for a command that works on the data of a stopped server.
+    pub(crate) fn load_for_data(&self) -> Result<LoadedSettings, ConfigError> {
+        let loaded = falconer_config::load_for_data(&self.sources())?;
+        for warning in &loaded.warnings {
+            stderr_line!("{warning}");
+        }
+        Ok(loaded)
+    }
+
     /// Returns the output of `--check`: the settings as TOML, then the placement of the threads on
     /// this machine as comments.
     fn describe(config: &Settings) -> String {

@@ -42,6 +42,10 @@ pub(crate) struct ConfigBuilder {
     pub(crate) strict: bool,
     /// See [`LoadOptions::has_peers`](super::LoadOptions::has_peers).
     pub(crate) has_peers: bool,
+    /// The settings only locate the data, and no server starts with them.
+    pub(crate) is_for_data_only: bool,
+    /// Warnings about scripts that were not wholly read, which only `is_for_data_only` allows.
+    pub(crate) unread_lines: Vec<String>,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -58,6 +62,8 @@ impl ConfigBuilder {
             requests: BTreeMap::new(),
             strict: false,
             has_peers: false,
+            is_for_data_only: false,
+            unread_lines: Vec::new(),
             warnings: Vec::new(),
         }
     }

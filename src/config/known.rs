@@ -98,7 +98,10 @@ static KNOWN: &[(&str, &str)] = &[
     ("sasl.clientconfig", CLIENT),
     ("server.principal", CLIENT),
     ("server.realm", CLIENT),
+    ("shuffleDnsResponse", CLIENT),
+    ("hostProvider.*", CLIENT),
     ("ssl.client.enable", CLIENT),
+    ("ssl.client.keyStore.*", CLIENT),
     (
         "IPAuthenticationProvider.usexforwardedfor",
         "the source address of the connection is always used",
@@ -213,6 +216,7 @@ static SILENT: &[(&str, &str)] = &[
     ("sslQuorumReloadCertFiles", RELOAD),
     ("ssl.keyStore.type", STORE_TYPE),
     ("ssl.trustStore.type", STORE_TYPE),
+    ("ssl.server.trustStore.type", STORE_TYPE),
     ("ssl.quorum.keyStore.type", STORE_TYPE),
     ("ssl.quorum.trustStore.type", STORE_TYPE),
     ("ssl.sslProvider", "TLS is always provided by rustls"),
@@ -241,9 +245,11 @@ static SILENT: &[(&str, &str)] = &[
     ("ssl.quorum.crl", CHECKED),
     ("ssl.quorum.ocsp", CHECKED),
     ("ssl.quorum.context.supplier.class", CHECKED),
+    ("ssl.quorum.server.trustStore.location", CHECKED),
     ("sslQuorum", CHECKED),
     ("jaasLoginRenew", NO_TICKET),
     ("kerberos.minReLoginTimeMs", NO_TICKET),
+    ("kerberos.shutdownTimeoutMs", NO_TICKET),
     ("kinit", NO_TICKET),
     ("requireKerberosConfig", NO_TICKET),
     ("log.dir", LOGGING),
@@ -332,6 +338,18 @@ const INDIRECT: &[(&str, &str)] = &[
         "Sets `tls.versions` to one version, unless `ssl.enabledProtocols` is set.",
     ),
     (
+        "ssl.server.trustStore.location",
+        "Sets `tls.trust`, in place of `ssl.trustStore.location`.",
+    ),
+    (
+        "ssl.server.trustStore.password",
+        "Sets `tls.trust_password`, for `ssl.server.trustStore.location`.",
+    ),
+    (
+        "ssl.server.trustStore.passwordPath",
+        "Sets `tls.trust_password_file`, for `ssl.server.trustStore.location`.",
+    ),
+    (
         "sslQuorum",
         "Sets `links.certificate` and the other peer TLS settings from `ssl.quorum.*`. The server \
          does not start if it has neither those nor a `peerSecretFile`.",
@@ -360,6 +378,12 @@ const UNSUPPORTED_PROTECTIONS: &[(&str, &str, &str)] = &[
         "ssl.quorum.ocsp",
         "false",
         "OCSP is not supported; set ssl.quorum.crlFile to a file of revocation lists",
+    ),
+    (
+        "ssl.quorum.server.trustStore.location",
+        "",
+        "ssl.quorum.trustStore.location verifies both ends of a peer link, so put the CAs of \
+         all servers there",
     ),
 ];
 

@@ -20,6 +20,7 @@ mod links;
 mod load;
 mod membership;
 pub mod placement;
+mod plain_script;
 mod printing;
 mod protections;
 pub mod reported;
@@ -29,8 +30,6 @@ mod sections;
 mod setting;
 mod settings;
 pub mod settings_reference;
-mod shell_flow;
-mod shell_script;
 mod spelling;
 mod syntax;
 mod system_properties;
@@ -50,7 +49,9 @@ pub use ensemble::{EnsembleConfig, MembershipPath};
 pub use falconer_client::config::error::ConfigError;
 pub use keeper::{KeeperFiles, find_keeper_data};
 pub use links::LinkFiles;
-pub use load::{ConfigSources, LoadOptions, LoadedSettings, SettingFlag, load, load_with};
+pub use load::{
+    ConfigSources, LoadOptions, LoadedSettings, SettingFlag, load, load_for_data, load_with,
+};
 pub use settings::{
     AdminSection, AuditSection, DataSection, KeeperSection, LearnersSection, LimitsSection,
     SETTINGS, SaslSection, Settings, TuningSection,

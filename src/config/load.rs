@@ -70,6 +70,20 @@ pub fn load_with(
     sources: &ConfigSources,
     options: &LoadOptions,
 ) -> Result<LoadedSettings, ConfigError> {
+    load_sources(sources, options, false)
+}
+
+/// Like [`load`], for a command that works on the data of a stopped server. A line of `java.env`
+/// that cannot be read is no error, and the only thing that the result warns about.
+pub fn load_for_data(sources: &ConfigSources) -> Result<LoadedSettings, ConfigError> {
+    load_sources(sources, &LoadOptions::default(), true)
+}
+
+fn load_sources(
+    sources: &ConfigSources,
+    options: &LoadOptions,
+    is_for_data_only: bool,
+) -> Result<LoadedSettings, ConfigError> {
     let file = match &sources.file {
         Some(path) => Some((path.as_path(), read(path)?)),
         None => None,
@@ -87,6 +101,7 @@ pub fn load_with(
     });
     builder.strict = options.strict;
     builder.has_peers = options.has_peers;
+    builder.is_for_data_only = is_for_data_only;
     if let Some(profile) = &sources.profile {
         apply_profile(profile, &mut builder)?;
         builder.explicit_keys.clear();
@@ -95,10 +110,8 @@ pub fn load_with(
         .file
         .as_ref()
         .map(|file| MembershipPath::Sidecar(file.with_added_extension("members")));
-    let mut properties = system_properties::from_environment(
-        zoo_cfg.and_then(|(path, _)| path.parent()),
-        &mut builder,
-    )?;
+    let mut properties =
+        system_properties::from_environment(zoo_cfg.map(|(path, _)| *path), &mut builder)?;
     let mut command_line = system_properties::from_command_line(&options.properties);
     if let Some((path, text)) = zoo_cfg {
         properties.append(&mut command_line);
@@ -138,13 +151,16 @@ pub fn load_with(
         keeper::finish(&mut builder);
     }
     builder.move_default_admin_port();
-    builder.finish(
-        &properties
-            .iter()
-            .chain(&command_line)
-            .filter_map(Property::as_system_property)
-            .collect(),
-    )
+    let all = properties.iter().chain(&command_line);
+    let system_properties = all.map(Property::as_system_property).collect();
+    zoo::apply_revocation_default(&system_properties, &mut builder);
+
+    let unread_lines = builder.unread_lines.clone();
+    let mut loaded = builder.finish(&system_properties)?;
+    if is_for_data_only {
+        loaded.warnings = unread_lines;
+    }
+    Ok(loaded)
 }
 
 fn apply_profile(name: &str, builder: &mut ConfigBuilder) -> Result<(), ConfigError> {

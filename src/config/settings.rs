@@ -224,6 +224,14 @@ declare_settings! {
         /// Total size of unread responses on one connection. Above it, the connection's requests
         /// wait.
         output_bytes_max: u64 = limits::OUTPUT_BYTES_MAX as u64, number(1024, GIB);
+        /// Maximum number of operations in a multiRead. A longer one fails with BadArguments. 0: no
+        /// limit of its own.
+        #[zoo = "multiRead.maxOps"]
+        multi_read_ops_max: u64 = 0, number(0, U32_MAX);
+        /// Total size of the data and child names in the results of a multiRead. Above it, the whole
+        /// request fails with BadArguments. 0: no limit of its own.
+        #[zoo = "multiRead.maxResponseBytes"]
+        multi_read_data_bytes_max: u64 = 0, number(0, i64::MAX as u64);
         /// Total size of unread watch events on one connection. Above it, the connection is closed.
         event_bytes_max: u64 = GIB, number(1024, GIB);
         /// Total size of the identities that one connection adds with `addauth`. Above it,

@@ -39,6 +39,7 @@ const SECURITY_KEYS: &[&str] = &[
     "ssl.quorum.crl",
     "ssl.quorum.crlFile",
     "ssl.quorum.ocsp",
+    "ssl.server.trustStore.location",
     "sslQuorum",
 ];
 

@@ -325,8 +325,8 @@ pub(crate) const DIGEST_ALGORITHM: Syntax<DigestAlgorithm> = Syntax::Text {
 
 pub(crate) const COMMANDS: Syntax<Whitelist> = Syntax::Text {
     allowed: "\"*\", or comma-separated commands from apiv, conf, cons, crst, dirs, dump, envi, \
-              ftfl, gtmk, hash, isro, lgif, mntr, ruok, srst, srvr, stat, stmk, wchc, wchp, wchs, \
-              whis, wnod, wses, wtop",
+              ftfl, gtmk, hash, isro, lgif, mntr, rqld, ruok, srst, srvr, stat, stmk, wchc, wchp, \
+              wchs, whis, wnod, wses, wtop, ydld",
     parse: Whitelist::parse,
     show,
 };

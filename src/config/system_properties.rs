@@ -2,16 +2,15 @@
 //! start scripts find them, and from the command line.
 
 use crate::builder::ConfigBuilder;
-use crate::shell_flow::UNKNOWN;
-use crate::shell_script::ShellVariables;
+use crate::plain_script::{ShellVariables, UnreadLine};
 use crate::zoo_property::{Property, PropertySource};
 use falconer_client::Password;
 use falconer_client::config::error::{ConfigError, ConfigLocation};
 use falconer_client::config::text_file::read;
-use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Environment variables with JVM options, in increasing order of precedence.
+/// Environment variables with JVM options, in increasing order of precedence. Our `zkServer.sh`
+/// exports the same list.
 const VARIABLES: [&str; 11] = [
     "JAVA_TOOL_OPTIONS",
     "JDK_JAVA_OPTIONS",
@@ -29,45 +28,22 @@ const VARIABLES: [&str; 11] = [
 /// `zkServer.sh` turns any value of this variable into `datadir.autocreate=false`.
 const NO_AUTOCREATE: &str = "ZOO_DATADIR_AUTOCREATE_DISABLE";
 
-/// Scripts that `zkServer.sh` runs from the directory of the zoo.cfg, in order.
-const SCRIPTS: [&str; 2] = ["zookeeper-env.sh", "java.env"];
+/// Set by our `zkServer.sh`, whose shell has run the scripts and exported the result. A server
+/// keeps its environment, so this also holds for its reloads and restarts.
+const SCRIPTS_HAVE_RUN: &str = "FALCONER_ENV_SCRIPTS_HAVE_RUN";
 
-/// Returns the properties in the environment, after the scripts in `script_dir` have changed it.
+/// Returns the properties in the environment, after the scripts beside `zoo_cfg` have changed it.
 pub(crate) fn from_environment(
-    script_dir: Option<&Path>,
+    zoo_cfg: Option<&Path>,
     builder: &mut ConfigBuilder,
 ) -> Result<Vec<Property>, ConfigError> {
     let lossy = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
-    let mut values: BTreeMap<String, String> = std::env::vars_os()
-        .map(|(name, value)| (lossy(name), lossy(value)))
-        .collect();
-    if let Some(dir) = script_dir {
-        // zkEnv.sh defines these. The values are those of ZooKeeper's tarball, where `conf` is
-        // beside `bin`.
-        let dir = Path::new(".").join(dir);
-        for (name, path) in [
-            ("ZOOBINDIR", dir.join("../bin")),
-            ("ZOOKEEPER_PREFIX", dir.join("..")),
-            ("ZOOCFGDIR", dir),
-        ] {
-            values
-                .entry(name.into())
-                .or_insert_with(|| path.display().to_string());
-        }
+    let environment = std::env::vars_os().map(|(name, value)| (lossy(name), lossy(value)));
+    let mut variables = ShellVariables::new(environment.collect());
+    if let Some(zoo_cfg) = zoo_cfg.filter(|_| variables.get(SCRIPTS_HAVE_RUN).is_empty()) {
+        apply_scripts(zoo_cfg, &mut variables, builder)?;
     }
-    let mut variables = ShellVariables::new(values);
-    for script in script_dir
-        .iter()
-        .flat_map(|dir| SCRIPTS.map(|name| dir.join(name)))
-        .filter(|script| script.exists())
-    {
-        for place in variables.evaluate(&read(&script)?, &script)? {
-            builder.warn(format!(
-                "{place}: ignoring this command and any -D options that it sets: only assignments \
-                 are read"
-            ));
-        }
-    }
+
     let mut found = Vec::new();
     if !variables.get(NO_AUTOCREATE).is_empty() {
         found.push(property(
@@ -79,29 +55,69 @@ pub(crate) fn from_environment(
     for name in VARIABLES {
         for word in unquote(variables.get(name)).split_whitespace() {
             let place = variables.origin(word).unwrap_or(ConfigLocation::Flag(name));
-            if could_be_any_property(word) {
-                let what = format!(
-                    "a word of {name} is a command's output and could be any -D option, but the \
-                     script is not run; write the options into the script or the zoo.cfg, and \
-                     remove the command"
-                );
-                return Err(ConfigError::Refused { place, what });
-            }
             match options_file(word) {
-                Some(file) if file.contains(UNKNOWN) => {
-                    let what = format!(
-                        "{name} names a file that could hold any -D option, and that depends on \
-                         a command or a condition, but the script is not run; name the file \
-                         unconditionally, or move its options to the zoo.cfg"
-                    );
-                    return Err(ConfigError::Refused { place, what });
-                }
                 Some(file) => found.extend(from_options_file(Path::new(file), builder)?),
                 None => found.extend(from_option(word, place, builder)),
             }
         }
     }
     Ok(found)
+}
+
+/// Applies the two scripts that ZooKeeper's zkEnv.sh runs, with the variables that it gives them.
+fn apply_scripts(
+    zoo_cfg: &Path,
+    variables: &mut ShellVariables,
+    builder: &mut ConfigBuilder,
+) -> Result<(), ConfigError> {
+    let dir = zoo_cfg.parent().unwrap_or(Path::new(""));
+    let shown_dir = Path::new(".").join(dir);
+    // The values are those of ZooKeeper's tarball, where `conf` is beside `bin`.
+    for (name, path) in [
+        ("ZOOBINDIR", shown_dir.join("../bin")),
+        ("ZOOKEEPER_PREFIX", shown_dir.join("..")),
+        ("ZOOCFGDIR", shown_dir),
+    ] {
+        if variables.get(name).is_empty() {
+            variables.set(name, path.display().to_string());
+        }
+    }
+    let dir_before = variables.get("ZOOCFGDIR").to_owned();
+    apply_script(&dir.join("zookeeper-env.sh"), variables, builder)?;
+
+    variables.set("ZOOCFG", zoo_cfg.display().to_string());
+    // The first script can name another directory for the second.
+    let moved = Path::new(variables.get("ZOOCFGDIR")).join("java.env");
+    if variables.get("ZOOCFGDIR") != dir_before && moved.exists() {
+        return apply_script(&moved, variables, builder);
+    }
+    apply_script(&dir.join("java.env"), variables, builder)
+}
+
+fn apply_script(
+    script: &Path,
+    variables: &mut ShellVariables,
+    builder: &mut ConfigBuilder,
+) -> Result<(), ConfigError> {
+    if !script.exists() {
+        return Ok(());
+    }
+    let Some(UnreadLine { place, why }) = variables.apply(&read(script)?, script) else {
+        return Ok(());
+    };
+    if !builder.is_for_data_only {
+        let what = format!(
+            "{why}. Falconer runs no shell, and this line could turn on a protection. Leave only \
+             lines such as export NAME=\"VALUE\" in the file, or start the server with \
+             Falconer's zkServer.sh, which runs it in bash"
+        );
+        return Err(ConfigError::Refused { place, what });
+    }
+    builder.unread_lines.push(format!(
+        "{place}: {why}; ignoring such lines. `falconer serve` refuses them, unless Falconer's \
+         zkServer.sh starts it"
+    ));
+    Ok(())
 }
 
 /// Returns the property that a JVM option defines.
@@ -113,12 +129,7 @@ fn from_option(word: &str, place: ConfigLocation, builder: &mut ConfigBuilder) -
         ));
     }
     let definition = unquote(word).strip_prefix("-D")?;
-    let source = if word.contains(UNKNOWN) {
-        PropertySource::Unevaluated
-    } else {
-        PropertySource::Environment
-    };
-    Some(property(&definition.replace(UNKNOWN, ""), place, source))
+    Some(property(definition, place, PropertySource::Environment))
 }
 
 /// Returns the file from which a JVM would read further options in place of `word`.
@@ -142,14 +153,6 @@ fn from_options_file(
         }
     }
     Ok(found)
-}
-
-/// Whether too little of the start of a JVM option is known to tell which setting it changes. It
-/// could request a protection.
-fn could_be_any_property(word: &str) -> bool {
-    word.trim_start_matches(['"', '\''])
-        .split_once(UNKNOWN)
-        .is_some_and(|(known, _)| "-Dzookeeper.".starts_with(known))
 }
 
 /// Returns the properties of `-D` flags, each given as `key=value`.

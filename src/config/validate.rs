@@ -29,6 +29,9 @@ impl ConfigBuilder {
             }
             _ => self.configure_ensemble(id_source)?,
         }
+        if self.may_lack_credentials() {
+            return self.derive();
+        }
         self.check_learners()?;
         protections::check(&mut self)?;
         self.check_tls()?;
@@ -50,6 +53,12 @@ impl ConfigBuilder {
         })?;
         self.check_required()?;
         self.derive()
+    }
+
+    /// Whether the key stores and secrets may be in a line of a script that was not read. A command
+    /// that gets this far does not need them.
+    fn may_lack_credentials(&self) -> bool {
+        !self.unread_lines.is_empty()
     }
 
     /// Rejects a size in another unit, with which the server would start but accept hardly any node.
@@ -444,7 +453,7 @@ impl ConfigBuilder {
             server.id,
             replication.listen_on_all_addresses,
             secret,
-            certified,
+            certified || self.may_lack_credentials(),
         )?;
         ensemble.is_unlisted = is_unlisted;
         ensemble.membership_path = self
@@ -455,6 +464,9 @@ impl ConfigBuilder {
             self.warn(text);
         }
         self.config.ensemble = Some(ensemble);
+        if self.may_lack_credentials() {
+            return Ok(());
+        }
         self.check_links(&server.host)
     }
 
@@ -532,23 +544,18 @@ impl ConfigBuilder {
         let place = &own.place;
         let has_plain_port = own.server.client_port.is_some() || self.is_set("client.port");
 
-        // Releases up to 0.5.0 ignore this part of the entry, so neither mistake may stop a server.
         if self.is_set("client.tls_port") {
-            if port.parse() != Ok(self.config.client.tls_port) {
-                self.warn(format!(
-                    "{place}: ignoring TLS port {port}: it contradicts secureClientPort"
-                ));
+            let configured = self.config.client.tls_port;
+            if port.parse() == Ok(configured) {
+                return Ok(());
             }
-            return Ok(());
-        }
-        let tls = &self.config.tls;
-        let has_stores =
-            tls.certificate.is_some() && (tls.trust.is_some() || tls.clients == ClientAuth::None);
-        if has_plain_port && !has_stores {
-            self.warn(format!(
-                "{place}: ignoring TLS port {port}: it needs a key store and a trust store"
-            ));
-            return Ok(());
+            let what = format!(
+                "TLS port {port} contradicts secureClientPort {configured}; remove one of them"
+            );
+            return Err(ConfigError::Refused {
+                place: place.clone(),
+                what,
+            });
         }
 
         self.set_key("client.tls_port", port, "server.N", place.clone())?;

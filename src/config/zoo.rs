@@ -8,10 +8,10 @@ use crate::membership::MembershipLines;
 use crate::settings::SETTINGS;
 use crate::zoo_property::{Precedence, Property, PropertySource};
 use crate::{MembershipPath, known, spelling, zoo_values};
-use falconer_client::TlsSettings;
 use falconer_client::config::error::{ConfigError, ConfigLocation};
 use falconer_client::config::properties;
 use falconer_client::config::text_file::read;
+use falconer_client::{Password, TlsSettings};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -19,6 +19,17 @@ use std::path::Path;
 /// Class name suffix and default port of ZooKeeper's Prometheus metrics provider.
 const PROMETHEUS: &str = ".PrometheusMetricsProvider";
 const PROMETHEUS_PORT: &str = "7000";
+
+/// The trust store that ZooKeeper 3.10 prefers for verifying clients, and the setting of each key.
+const SERVER_TRUST_KEYS: [(&str, &str); 3] = [
+    (SERVER_TRUST_LOCATION, "tls.trust"),
+    ("ssl.server.trustStore.password", "tls.trust_password"),
+    (
+        "ssl.server.trustStore.passwordPath",
+        "tls.trust_password_file",
+    ),
+];
+const SERVER_TRUST_LOCATION: &str = "ssl.server.trustStore.location";
 
 /// Returns the properties of a file in order.
 pub(crate) fn file_properties(text: &str, file: &Path) -> Vec<Property> {
@@ -84,6 +95,8 @@ struct DeferredKeys<'p> {
     dynamic_file: Option<&'p str>,
     protocol: Option<&'p Property>,
     prometheus: Option<&'p Property>,
+    /// The keys of [`SERVER_TRUST_KEYS`] that are present.
+    server_trust: BTreeMap<&'p str, &'p Property>,
 }
 
 /// Applies `properties` to the configuration.
@@ -96,19 +109,7 @@ pub(crate) fn apply(
     let mut deferred = DeferredKeys::default();
     for property in &properties {
         spelling::check_security_key(property.name(), &property.key, &property.place, is_present)?;
-        if property.source != PropertySource::Unevaluated {
-            apply_one(property, &mut deferred, builder)?;
-        } else if known::has_effect(property.name()) {
-            let what = format!(
-                "{} depends on a condition or a command, and the script is not run; set it in the \
-                 zoo.cfg",
-                property.key
-            );
-            return Err(ConfigError::Refused {
-                place: property.place.clone(),
-                what,
-            });
-        }
+        apply_one(property, &mut deferred, builder)?;
     }
     let DeferredKeys {
         mut members,
@@ -117,7 +118,9 @@ pub(crate) fn apply(
         dynamic_file,
         protocol,
         prometheus,
+        server_trust,
     } = deferred;
+    apply_server_trust(&server_trust, builder)?;
     if let Some(dynamic) = dynamic_file.filter(|path| !path.is_empty()) {
         if let Some(Property { place, key, .. }) = first_member {
             let what = format!("{key} must be in the dynamicConfigFile, {dynamic}");
@@ -198,6 +201,9 @@ fn apply_one<'p>(
     match key {
         "dynamicConfigFile" => deferred.dynamic_file = Some(property.value.trim()),
         "peerType" => builder.expect_role(is_observer(property)?, place.clone()),
+        _ if SERVER_TRUST_KEYS.iter().any(|(name, _)| *name == key) => {
+            deferred.server_trust.insert(key, property);
+        }
         "ssl.protocol" => deferred.protocol = Some(property),
         "metricsProvider.className" if value.ends_with(PROMETHEUS) => {
             deferred.prometheus = Some(property)
@@ -221,6 +227,60 @@ fn apply_one<'p>(
         },
     }
     Ok(())
+}
+
+/// Replaces `ssl.trustStore.*` as a whole, because the two stores need not share a password.
+fn apply_server_trust(
+    given: &BTreeMap<&str, &Property>,
+    builder: &mut ConfigBuilder,
+) -> Result<(), ConfigError> {
+    let get = |key: &str| {
+        given
+            .get(key)
+            .filter(|found| !found.value.trim().is_empty())
+    };
+    if get(SERVER_TRUST_LOCATION).is_none() {
+        return Ok(());
+    }
+    let tls = &mut builder.config_mut().tls;
+    tls.trust_password = Password::default();
+    tls.trust_password_file = None;
+    for (key, setting) in SERVER_TRUST_KEYS {
+        if let Some(found) = get(key) {
+            builder.set_key(setting, found.value.trim(), &found.key, found.place.clone())?;
+        }
+    }
+    Ok(())
+}
+
+/// In ZooKeeper 3.10, a property of the JVM is the default of `ssl.crl` and `ssl.quorum.crl`.
+pub(crate) fn apply_revocation_default(
+    system_properties: &BTreeMap<String, String>,
+    builder: &mut ConfigBuilder,
+) {
+    const KEY: &str = "com.sun.net.ssl.checkRevocation";
+    let value = system_properties.get(KEY);
+    if !value.is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+        return;
+    }
+    let verifies_clients = builder.config().tls.trust.is_some();
+    let verifies_peers = builder.config().links.trust.is_some();
+    for (own_key, applies, protection) in [
+        (
+            "zookeeper.ssl.crl",
+            verifies_clients,
+            Protection::ClientRevocation,
+        ),
+        (
+            "zookeeper.ssl.quorum.crl",
+            verifies_peers,
+            Protection::PeerRevocation,
+        ),
+    ] {
+        if applies && !system_properties.contains_key(own_key) {
+            builder.request(protection, KEY.into());
+        }
+    }
 }
 
 /// Reports an unknown key. A `-D` flag may also define a value for a JAAS file, so it is reported

@@ -18,8 +18,6 @@ pub(crate) enum PropertySource {
     File,
     /// A `-D` option in an environment variable, or in a script that sets one.
     Environment,
-    /// The same, but its presence or value depends on running the script.
-    Unevaluated,
     /// A `-D` flag.
     CommandLine,
 }
@@ -28,7 +26,6 @@ pub(crate) enum PropertySource {
 /// ZooKeeper's.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Precedence {
-    Unevaluated,
     /// A line that ZooKeeper ignores, because it has the prefix or its key is only a system
     /// property.
     IgnoredLine,
@@ -59,22 +56,17 @@ impl Property {
             PropertySource::File => Precedence::Line,
             PropertySource::CommandLine if !self.is_system_property() => Precedence::Flag,
             _ if !self.is_system_property() => return None,
-            PropertySource::Unevaluated => Precedence::Unevaluated,
             PropertySource::Environment | PropertySource::CommandLine => Precedence::SystemProperty,
         })
     }
 
-    /// Returns the name and value of the system property that this would be in ZooKeeper's JVM, if
-    /// they are known.
-    pub(crate) fn as_system_property(&self) -> Option<(String, String)> {
+    /// Returns the name and value of the system property that this would be in ZooKeeper's JVM.
+    pub(crate) fn as_system_property(&self) -> (String, String) {
         match self.source {
-            PropertySource::File => {
-                Some((format!("{PREFIX}{}", self.name()), self.value.trim().into()))
-            }
+            PropertySource::File => (format!("{PREFIX}{}", self.name()), self.value.trim().into()),
             PropertySource::Environment | PropertySource::CommandLine => {
-                Some((self.key.clone(), self.value.clone()))
+                (self.key.clone(), self.value.clone())
             }
-            PropertySource::Unevaluated => None,
         }
     }
 }

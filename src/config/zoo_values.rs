@@ -79,12 +79,14 @@ fn boolean_syntax(key: &str) -> Option<BooleanSyntax> {
 
 /// Keys that ZooKeeper reads with `Integer.getInteger` or `Long.getLong`, for which a leading zero
 /// means octal and a value that is not a number means the default.
-const INTEGER_PROPERTIES: [&str; 11] = [
+const INTEGER_PROPERTIES: [&str; 13] = [
     "admin.idleTimeout",
     "admin.serverPort",
     "globalOutstandingLimit",
     "jute.maxbuffer",
     "maxCnxns",
+    "multiRead.maxOps",
+    "multiRead.maxResponseBytes",
     "nio.sessionlessCnxnTimeout",
     "snapCount",
     "snapSizeLimitInKb",
@@ -95,7 +97,7 @@ const INTEGER_PROPERTIES: [&str; 11] = [
 
 /// Keys for which ZooKeeper accepts numbers outside the setting's range, and the nearest valid
 /// number has the same purpose.
-const CLAMPED_KEYS: [&str; 12] = [
+const CLAMPED_KEYS: [&str; 14] = [
     "admin.idleTimeout",
     "autopurge.snapRetainCount",
     "clientPortListenBacklog",
@@ -104,6 +106,8 @@ const CLAMPED_KEYS: [&str; 12] = [
     "jute.maxbuffer",
     "maxClientCnxns",
     "maxCnxns",
+    "multiRead.maxOps",
+    "multiRead.maxResponseBytes",
     "nio.sessionlessCnxnTimeout",
     "snapCount",
     "snapSizeLimitInKb",

@@ -181,6 +181,8 @@ fn shard_limits(config: &Settings, plan: &ResourcePlan) -> ShardLimits {
         requests_per_connection_max: limits.requests_per_connection_max as usize,
         held_bytes_max: limits.held_bytes_max as usize,
         output_bytes_max: limits.output_bytes_max as usize,
+        multi_read_ops_max: limits.multi_read_ops_max as usize,
+        multi_read_data_bytes_max: limits.multi_read_data_bytes_max as usize,
         event_bytes_max: limits.event_bytes_max as usize,
         identities_bytes_max: limits.identities_bytes_max as usize,
         unparsed_bytes_max: limits.unparsed_bytes_max as usize,

@@ -53,6 +53,8 @@ fn all_keys_of_a_zoo_cfg_with_and_without_prefix() {
         "clientPortListenBacklog=77",
         "maxClientCnxns=5",
         "maxCnxns=6",
+        "multiRead.maxOps=1000",
+        "multiRead.maxResponseBytes=67108864",
         "minSessionTimeout=300",
         "maxSessionTimeout=900",
         "client.portUnification=true",

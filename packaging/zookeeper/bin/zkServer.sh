@@ -1,24 +1,28 @@
 #!/bin/bash
 # Starts, stops and queries a Falconer server, with the arguments, output and exit codes of ZooKeeper's script of this name.
 set -euo pipefail
-lib=$(dirname "$(realpath "$0")")/../lib
-# shellcheck source-path=SCRIPTDIR source=../lib/common.sh
-. "$lib/common.sh"
-
+falconer_lib=$(dirname "$(dirname "$(realpath "$0")")")/lib
 if [[ ${1:-} = --config && $# -ge 2 ]]; then
     ZOOCFGDIR=$2
     shift 2
 fi
-script_dir=${ZOOCFGDIR:-/conf}
-read_env_scripts ZOOCFGDIR ZOOCFG ZOOPIDFILE ZOO_LOG_DIR
-action=${1:-}
-config=${2:-${ZOOCFG:-zoo.cfg}}
-[[ $config = */* ]] || config=${ZOOCFGDIR:-/conf}/$config
-# The server reads only the scripts beside its configuration.
-if [[ ! ${config%/*} -ef $script_dir ]]; then
-    ZOOCFGDIR=$script_dir read_env_scripts SERVER_JVMFLAGS JVMFLAGS
-    export SERVER_JVMFLAGS JVMFLAGS
+falconer_action=${1:-} falconer_config=${2:-}
+# shellcheck source-path=SCRIPTDIR source=../lib/env-scripts.sh
+. "$falconer_lib/env-scripts.sh"
+falconer_config=${falconer_config:-$ZOOCFG}
+[[ $falconer_config = */* ]] || falconer_config=$ZOOCFGDIR/$falconer_config
+# `falconer serve` would read the scripts beside the configuration, so they count here too.
+if [[ ! ${falconer_config%/*} -ef $ZOOCFGDIR ]]; then
+    ZOOCFGDIR=${falconer_config%/*} ZOOCFG=$falconer_config
+    # shellcheck source-path=SCRIPTDIR source=../lib/env-scripts.sh
+    . "$falconer_lib/env-scripts.sh"
 fi
+export FALCONER_ENV_SCRIPTS_HAVE_RUN=true ZOO_DATADIR_AUTOCREATE_DISABLE
+export JAVA_TOOL_OPTIONS JDK_JAVA_OPTIONS KAFKA_{HEAP,JVM_PERFORMANCE,JMX,LOG4J}_OPTS KAFKA_OPTS EXTRA_ARGS SERVER_JVMFLAGS JVMFLAGS _JAVA_OPTIONS
+
+lib=$falconer_lib action=$falconer_action config=$falconer_config
+# shellcheck source-path=SCRIPTDIR source=../lib/common.sh
+. "$lib/common.sh"
 serve=(falconer serve "$config" --profile "$lib/defaults.toml")
 
 load() {
@@ -95,8 +99,7 @@ stop() {
 
 # Prints the line `Mode:` of the server on a TLS port.
 ask_tls() {
-    read_env_scripts CLIENT_JVMFLAGS SERVER_JVMFLAGS JVMFLAGS
-    export_client_properties "${CLIENT_JVMFLAGS:-}" "${SERVER_JVMFLAGS:-}" "${JVMFLAGS:-}"
+    export_client_properties "" "${CLIENT_JVMFLAGS:-}" "${SERVER_JVMFLAGS:-}" "${JVMFLAGS:-}"
     local address=$1:$2
     [[ $1 != *:* ]] || address=[$1]:$2
     falconer status --server "$address" |

@@ -35,22 +35,6 @@ private_file() {
     printf -v "$1" /proc/self/fd/%s "$descriptor"
 }
 
-# read_env_scripts NAME...: sets these variables as zookeeper-env.sh and java.env leave them. The scripts run in a subshell: the server
-# reads them itself, and would otherwise get their JVM options twice.
-read_env_scripts() {
-    eval "$(
-        set +eu
-        names=("$@") ZOOCFGDIR=${ZOOCFGDIR:-/conf}
-        for script in zookeeper-env.sh java.env; do
-            # shellcheck source=/dev/null
-            [[ ! -f $ZOOCFGDIR/$script ]] || . "$ZOOCFGDIR/$script" </dev/null &>/dev/null
-        done
-        for name in "${names[@]}"; do
-            [[ ! -v $name ]] || printf '%s=%q\n' "$name" "${!name}"
-        done
-    )"
-}
-
 # Passes FALCONER_PEER_SECRET or FALCONER_PEER_SECRET_FILE to child processes as the property `zookeeper.peerSecretFile`.
 export_peer_secret() {
     local secret=${FALCONER_PEER_SECRET:-} path=${FALCONER_PEER_SECRET_FILE:-} LC_ALL=C
@@ -93,12 +77,15 @@ print_when_ready() {
 # ask_plaintext HOST PORT [SECONDS]: prints the response to `srvr`, which needs neither authentication nor a whitelist.
 ask_plaintext() { printf srvr | timeout "${3:-5}" nc "$1" "$2"; }
 
-# Passes the TLS and SASL properties in the given JVM options to `falconer` client commands, unless these have a configuration file.
+# export_client_properties FILE OPTIONS...: passes the TLS and SASL properties in the given JVM options to `falconer` client commands.
+# As in ZooKeeper's client, the keys of the properties file FILE, which may be empty, override them.
 export_client_properties() {
-    local words word properties='' jaas='' section=Client
-    [[ -z ${FALCONER_CLIENT_CONFIG:-} ]] || return 0
-    read -rd '' -a words <<<"$*" || true
-    for word in "${words[@]}"; do
+    local file=$1 words word properties='' jaas='' section=Client
+    # The user's own file for `falconer` replaces the options.
+    [[ -n $file || -z ${FALCONER_CLIENT_CONFIG:-} ]] || return 0
+    [[ -z $file ]] || export FALCONER_CLIENT_CONFIG=$file
+    read -rd '' -a words <<<"${JAVA_TOOL_OPTIONS:-} ${JDK_JAVA_OPTIONS:-} ${*:2} ${_JAVA_OPTIONS:-}" || true
+    for word in "${words[@]//\\/\\\\}"; do
         case $word in
             -Djava.security.auth.login.config=*) jaas=${word#*=} ;;
             -Dzookeeper.sasl.clientconfig=*) section=${word#*=} ;&
@@ -107,9 +94,12 @@ export_client_properties() {
     done
     # JVMFLAGS often names the server's JAAS file. Without a section for clients, ZooKeeper's client does not use SASL.
     if [[ -n $jaas ]] && grep -qsE "^[[:space:]]*${section}[[:space:]]*(\{|$)" "$jaas"; then
-        properties+=java.security.auth.login.config=$jaas
+        properties+=java.security.auth.login.config=$jaas$'\n'
     fi
-    [[ -n $properties ]] || return 0
+    [[ -n $properties && $file != *.toml ]] || return 0
+    if [[ -n $file ]]; then
+        properties+=$(cat "$file") || fail "cannot read $file"
+    fi
     private_file FALCONER_CLIENT_CONFIG "$properties"
     export FALCONER_CLIENT_CONFIG
 }

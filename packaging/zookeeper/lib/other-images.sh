@@ -43,6 +43,8 @@ declare -A SWITCHES=(
 HANDLED='^(ZOO_(MY_ID|CFG_EXTRA|(CONF|DATA|DATA_LOG|LOG)_DIR|ADMINSERVER_ENABLED|AUTOPURGE_(PURGEINTERVAL|SNAPRETAINCOUNT)'
 HANDLED+='|TICK_TIME|(INIT|SYNC)_LIMIT|MAX_CLIENT_CNXNS|STANDALONE_ENABLED|SERVER_(USERS|PASSWORDS)|CLIENT_(USER|PASSWORD))'
 HANDLED+='|ZOO(KEEPER)?_(SERVERS|SERVER_ID)|ZOOKEEPER_(GROUPS|WEIGHTS))$'
+# Published examples set these, but Confluent's image reads none of them, so they protect nothing there either.
+UNREAD_BY_CONFLUENT='^ZOOKEEPER_(JAAS_LOGIN_RENEW|(PEER|LEADER|ELECTION)_PORT)$'
 # Kubernetes defines these for a service whose name starts with zookeeper, zoo or zk.
 SERVICE_LINK='_SERVICE_(HOST|PORT)|_PORT_[0-9]+_(TCP|UDP)'
 MEMBERSHIP_OR_SECURITY='SERVERS|SERVER_[0-9]|_ID$|REPLICAS|ENSEMBLE|PEER|QUORUM|GROUPS|WEIGHT|DYNAMIC'
@@ -140,6 +142,10 @@ print_other_settings() {
             continue
         elif [[ $name = ZOO*_?* && -v KEYS[${name#*_}] ]]; then
             print_line "$name" "${KEYS[${name#*_}]}"
+        elif [[ $name = ZOOKEEPER_REQUIRE_CLIENT_AUTH_SCHEME ]]; then
+            warn "$name has no effect, as in Confluent's image; to require SASL, add sessionRequireClientSASLAuth=true to ZOO_CFG_EXTRA"
+        elif [[ $name =~ $UNREAD_BY_CONFLUENT ]]; then
+            warn "$name has no effect, as in Confluent's image"
         elif [[ $switch = ZOO_ENABLE_QUORUM_AUTH ]]; then
             warn "$name has no effect; servers authenticate each other with FALCONER_PEER_SECRET or certificates"
         elif [[ $name = ZK_* && (-n ${ZOO_SERVERS:-}${ZOOKEEPER_SERVERS:-} || -f $ZOO_CONF_DIR/zoo.cfg) ]]; then

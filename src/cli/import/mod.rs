@@ -75,7 +75,8 @@ impl Import {
             config: self.config.clone(),
             settings,
         };
-        let config = falconer_config::load(&serve.sources())
+        let config = serve
+            .load_for_data()
             .map_err(|error| (Exit::Usage, error.to_string()))?
             .config;
         let sources = self

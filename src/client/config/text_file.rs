@@ -70,14 +70,29 @@ pub fn is_toml(path: &Path, text: &str) -> bool {
 
 /// Converts a TOML parse error into a one-line error with its location.
 pub fn mistake(text: &str, file: &Path, error: &toml::de::Error) -> ConfigError {
-    let place = ConfigLocation::line(
-        file,
-        line_of(text, error.span().map_or(0, |span| span.start)),
-    );
+    let line = line_of(text, error.span().map_or(0, |span| span.start));
+    let hint = invisible_character_hint(text.lines().nth(line - 1).unwrap_or_default());
     ConfigError::Syntax {
-        place,
-        what: error.message().replace('\n', ", "),
+        place: ConfigLocation::line(file, line),
+        what: error.message().replace('\n', ", ") + &hint,
     }
+}
+
+/// Returns the end of a message about `line`, if it has a character that an editor shows as a space
+/// or not at all. Text that was copied from a web page often does.
+pub fn invisible_character_hint(line: &str) -> String {
+    let name = |c: char| match c {
+        '\u{a0}' | '\u{2007}' | '\u{202f}' => Some("a no-break space"),
+        '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' => {
+            Some("an invisible character")
+        }
+        _ if c.is_whitespace() && !c.is_ascii() => Some("an unusual space"),
+        _ => None,
+    };
+    let found = line.chars().find_map(|c| Some((name(c)?, u32::from(c))));
+    found.map_or_else(String::new, |(name, code)| {
+        format!("; the line contains {name} (U+{code:04X}), so type it again")
+    })
 }
 
 /// Returns the 1-based number of the line that contains byte offset `at`.

@@ -31,15 +31,19 @@ def test_an_array_is_taken_only_for_a_list(tmp_path):
 @pytest.mark.parametrize(
     ("ports", "more", "expected"),
     [
-        ("2181;2281", STORES, (True, 2281, False)),
-        (";[::1]:2281", STORES, (False, 2281, False)),
-        ("2181;2281", STORES + "secureClientPort=2381", (True, 2381, True)),
-        ("2181;2281", "", (True, 0, True)),
+        ("2181;2281", STORES, (True, 2281)),
+        (";[::1]:2281", STORES, (False, 2281)),
+        ("2181;2281", STORES + "secureClientPort=2281", (True, 2281)),
+        ("2181;2281", STORES + "secureClientPort=2381", "TLS port 2281 contradicts secureClientPort 2381"),
+        ("2181;2281", "", "needs tls.certificate"),
     ],
-    ids=["both", "only", "contradicted", "no_stores"],
+    ids=["both", "only", "repeated", "contradicted", "no_stores"],
 )
-def test_the_tls_port_of_a_server_line_is_used_or_warned_about(tmp_path, peers, ports, more, expected):
+def test_the_tls_port_of_a_server_line_is_used_or_refused(tmp_path, peers, ports, more, expected):
     done = check(tmp_path / "zoo.cfg", f"dataDir=data\nserver.1=127.0.0.1:2888:3888;{ports}\n{peers}{more}")
+    if isinstance(expected, str):
+        assert done.returncode == 2 and "zoo.cfg:2" in done.stderr and expected in done.stderr
+        return
     assert done.returncode == 0, done.stderr
     client = tomllib.loads(done.stdout)["client"]
-    assert (client["plaintext"], client["tls_port"], "ignoring TLS port" in done.stderr) == expected
+    assert (client["plaintext"], client["tls_port"]) == expected

@@ -63,6 +63,12 @@ def test_membership_and_security_are_never_dropped(tmp_path, name):
     assert done.returncode == 2 and name in done.stderr and not (tmp_path / "zoo.cfg").exists()
 
 
+def test_variables_that_confluents_image_ignores_are_only_named(tmp_path):
+    ignored = {"ZOOKEEPER_JAAS_LOGIN_RENEW": "3600000", "ZOOKEEPER_REQUIRE_CLIENT_AUTH_SCHEME": "sasl", "ZOOKEEPER_PEER_PORT": "2888"}
+    done, config = enter(tmp_path, ZOOKEEPER_CLIENT_PORT="2181", **ignored)
+    assert config["clientPort"] == "2181" and all(f"{name} has no effect" in done.stderr for name in ignored)
+
+
 def test_an_existing_file_does_not_drop_security(tmp_path):
     enter(tmp_path)
     done, _ = enter(tmp_path, ZOO_TLS_QUORUM_ENABLE="true")

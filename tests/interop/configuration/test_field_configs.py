@@ -1,6 +1,6 @@
 """Configurations that ZooKeeper starts from start Falconer with the same meaning.
 
-The oracles are ZooKeeper (ZOOKEEPER_ORACLE=1), java.util.Properties for the syntax of a zoo.cfg, and bash for java.env.
+The oracles are ZooKeeper (ZOOKEEPER_ORACLE=1), and java.util.Properties for the syntax of a zoo.cfg.
 """
 
 import os
@@ -230,27 +230,3 @@ def test_the_syntax_is_that_of_java_properties(tmp_path):
             assert "not UTF-8" in done.stderr, (file.read_bytes(), done.stdout)
         else:
             assert found == wanted, (file.read_bytes(), done.stderr)
-
-
-@pytest.mark.falconer_only("the oracle is bash")
-@pytest.mark.parametrize(
-    "script",
-    [
-        '#!/bin/bash\n# JVMFLAGS=KEY=no\nexport JVMFLAGS="-Xmx1g\n  KEY=a#b \\\n  -Xms1g" # it\'s set',
-        "A=one; B='$A'\nJVMFLAGS=KEY=$A${A}x$B\\$\"'\"",
-        'JVMFLAGS="$JVMFLAGS KEY=${UNSET:-"d$OUTER"}${OUTER:-no}${OUTER:+plus}${UNSET:+no}"',
-        'declare -x JVMFLAGS=KEY=a OTHER=1\nJVMFLAGS+=b\nCLIENT_JVMFLAGS="KEY=no"\nJVMFLAGS=KEY=no true',
-        'JVMFLAGS="KEY=C:\\Users\\\\a\\"b"\nif [ -n "$(echo ")")" ]; then\n  ZOO_LOG_DIR=/l\nfi\nJVMFLAGS="${JVMFLAGS}c"',
-        "JVMFLAGS=KEY=no\nunset JVMFLAGS\nSERVER_JVMFLAGS=KEY=server",
-        "SERVER_JVMFLAGS=KEY=server\nf() {\n  X=1\n}\nJVMFLAGS=KEY=general",
-    ],
-)
-def test_java_env_is_evaluated_as_by_bash(tmp_path, script):
-    option = "-Dzookeeper.letAnySaslUserDoX"
-    (tmp_path / "java.env").write_text(script.replace("KEY", option))
-    (tmp_path / "zoo.cfg").write_text("dataDir=/d\n")
-    environment = {"OUTER": "outer", "JVMFLAGS": f"{option}=inherited"}
-    command = ["bash", "-c", '. ./java.env; printf "%s\\n" $SERVER_JVMFLAGS $JVMFLAGS']
-    words = subprocess.check_output(command, cwd=tmp_path, env={**os.environ, **environment}, text=True).split()
-    expected = [word.removeprefix(f"{option}=") for word in words if word.startswith(option)][-1]
-    assert settings_of(tmp_path / "zoo.cfg", **environment)["sasl"]["every_user"] == expected

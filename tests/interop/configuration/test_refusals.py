@@ -22,35 +22,6 @@ def check(tmp_path):
     return check
 
 
-@pytest.mark.parametrize(
-    "script",
-    [
-        'SERVER_JVMFLAGS="$(cat security.opts)"',
-        'JVMFLAGS="-Xmx1g `cat security.opts`"',
-        'OPTS=$(cat security.opts); export SERVER_JVMFLAGS="$SERVER_JVMFLAGS ${OPTS}"',
-        'SERVER_JVMFLAGS="-Dzookeeper.$(cat security.opts)"',
-        'SERVER_JVMFLAGS="@$(dirname "$0")/security.opts"',
-        'if grep -q secure /etc/role; then SERVER_JVMFLAGS="$(cat security.opts)"; fi',
-    ],
-)
-def test_a_word_that_could_be_any_option(check, script):
-    error = check(script, 2)
-    assert "java.env:1: " in error and "any -D option" in error
-
-
-@pytest.mark.parametrize(
-    "script",
-    [
-        'SERVER_JVMFLAGS="-Xmx$(heap-size)m -XX:+Unknown --whatever -Djava.rmi.server.hostname=$(hostname)"',
-        'JAVA_HOME=$(dirname "$(which java)"); CLIENT_JVMFLAGS="$(cat client.opts)"',
-        'SERVER_JVMFLAGS="$(cat security.opts)"; SERVER_JVMFLAGS=-Xmx1g',
-        'JVMFLAGS="${JVMFLAGS/-Xmx1000m/} -Xmx2g"',
-    ],
-)
-def test_other_output_of_commands_is_harmless(check, script):
-    assert "[client]" in check(script, 0)
-
-
 @pytest.mark.parametrize("option", ["@", "-XX:VMOptionsFile="])
 def test_a_file_of_options_is_read(check, tmp_path, option):
     script = f"SERVER_JVMFLAGS={option}$ZOOCFGDIR/jvm.options"
@@ -88,11 +59,9 @@ def test_an_endless_file_that_a_command_names(make_server):
 @pytest.mark.parametrize(
     "script, message",
     [
-        pytest.param("A=" + "${B:-" * 100_000 + "}" * 100_000, "more than 64 levels", id="substitutions"),
-        pytest.param("if true; then\n" * 100_000, "more than 64 levels", id="blocks"),
+        pytest.param("A=" + "${B:-" * 100_000 + "}" * 100_000, "not a plain assignment", id="substitutions"),
+        pytest.param("if true; then\n" * 100_000, "not a plain assignment", id="blocks"),
         pytest.param("A=a\n" + "A=$A$A\n" * 24, "exceed 4 MiB", id="doubling"),
-        pytest.param("eval 'A=" + "${B:-" * 100_000 + "'", "more than 64 levels", id="eval"),
-        pytest.param(". /dev/zero", "limit of 16 MiB", id="endless"),
     ],
 )
 def test_limits_of_a_script(check, script, message):

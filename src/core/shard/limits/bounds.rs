@@ -19,6 +19,10 @@ pub struct ShardLimits {
     pub held_bytes_max: usize,
     /// Unread responses of one connection. At the limit, its requests are no longer executed.
     pub output_bytes_max: usize,
+    /// Operations of one multiRead; 0 for no limit. A longer one fails as a whole.
+    pub multi_read_ops_max: usize,
+    /// Data and child names in the results of one multiRead, enforced like `multi_read_ops_max`.
+    pub multi_read_data_bytes_max: usize,
     /// Watch events of one connection not yet passed to its socket. Above the limit, it is closed.
     pub event_bytes_max: usize,
     /// Encoded identities of one connection. Exceeding the limit fails authentication and closes
@@ -56,6 +60,12 @@ impl ShardLimits {
             .max(limits::MULTI_READ_BYTES_MAX)
     }
 
+    /// Whether a multiRead with this many operations and bytes of data must fail as a whole.
+    pub(crate) fn rejects_multi_read(&self, ops: usize, data_bytes: usize) -> bool {
+        let exceeds = |value, limit| limit > 0 && value > limit;
+        exceeds(ops, self.multi_read_ops_max) || exceeds(data_bytes, self.multi_read_data_bytes_max)
+    }
+
     /// Returns the size limit of one list of names or paths.
     pub(crate) fn list_bytes_max(&self) -> usize {
         limits::GATHERED_BYTES_MAX.max(self.multi_read_bytes_max())
@@ -79,6 +89,8 @@ impl Default for ShardLimits {
             requests_per_connection_max: limits::PENDING_REQUESTS_MAX,
             held_bytes_max: limits::HELD_BYTES_MAX,
             output_bytes_max: limits::OUTPUT_BYTES_MAX,
+            multi_read_ops_max: 0,
+            multi_read_data_bytes_max: 0,
             event_bytes_max: limits::EVENT_BYTES_MAX,
             identities_bytes_max: limits::IDENTITIES_BYTES_MAX,
             unparsed_bytes_max: limits::UNPARSED_BYTES_MAX,

@@ -517,6 +517,7 @@ impl<'a> ReadContext<'a> {
     ) -> ReadResult {
         let mark = out.len();
         let mut dropped_bytes = 0;
+        let mut data_bytes = 0;
         let bytes_max = self.bounds.multi_read_bytes_max();
         for (done, op) in (0..).zip(
             self.state
@@ -535,6 +536,7 @@ impl<'a> ReadContext<'a> {
                 _ => op.opcode(),
             };
             response::multi_header(out, kind, false, Code::OK.0);
+            let record_start = out.len();
             let result = match &op {
                 _ if !fits => Err(Code::BAD_ARGUMENTS),
                 Request::GetData { path, .. } => self.get_data(keeper, path, false, out),
@@ -550,6 +552,13 @@ impl<'a> ReadContext<'a> {
             self.add_work(cost::REQUEST);
             if result == Err(TOO_LONG) || self.work(out.len() - mark) > self.work_max {
                 return Err(TOO_LONG);
+            }
+            data_bytes += data_bytes_in(&op, out.len() - record_start);
+            if self
+                .bounds
+                .rejects_multi_read(done as usize + 1, data_bytes)
+            {
+                return Err(Code::BAD_ARGUMENTS);
             }
             if result == Err(Code::NO_AUTH) {
                 denied.push(op.opcode(), op.path().unwrap_or_default());
@@ -714,6 +723,19 @@ pub(crate) fn watches_requested(request: &Request<'_>) -> (usize, usize) {
         }
         _ => (0, 0),
     }
+}
+
+/// Returns the part of a result that ZooKeeper counts against `multiRead.maxResponseBytes`: the
+/// record without its leading length and its Stat.
+fn data_bytes_in(op: &Request<'_>, record_bytes: usize) -> usize {
+    const LENGTH_BYTES: usize = 4;
+    const STAT_BYTES: usize = 68;
+    let framing_bytes = match op {
+        Request::GetData { .. } | Request::GetChildren2 { .. } => LENGTH_BYTES + STAT_BYTES,
+        Request::Exists { .. } => STAT_BYTES,
+        _ => LENGTH_BYTES,
+    };
+    record_bytes.saturating_sub(framing_bytes)
 }
 
 #[cfg(test)]
