@@ -28,9 +28,12 @@ CONFIG = """<clickhouse>
         <operation_timeout_ms>100000</operation_timeout_ms><session_timeout_ms>100000</session_timeout_ms>
     </zookeeper>
     <keeper_map_path_prefix>/keeper_map</keeper_map_path_prefix>
-    <named_collections_storage><type>zookeeper</type><path>/collections</path></named_collections_storage>
+    {more}
     <allow_experimental_transactions>1</allow_experimental_transactions>
 </clickhouse>"""
+
+# With this section, chdb opens a second connection of its own.
+COLLECTIONS = "<named_collections_storage><type>zookeeper</type><path>/collections</path></named_collections_storage>"
 
 # The engine needs a process of its own. It answers each line with one line.
 PROGRAM = """
@@ -44,16 +47,16 @@ for statement in sys.stdin:
         print("error:", *str(error).split(), flush=True)
 """
 
-CREATE_MAP = "CREATE TABLE d.m (k UInt32, v String) ENGINE = KeeperMap('/m') PRIMARY KEY k"
+CREATE_MAP = "CREATE TABLE IF NOT EXISTS d.m (k UInt32, v String) ENGINE = KeeperMap('/m') PRIMARY KEY k"
 FILL_MAP = "INSERT INTO d.m SELECT number, repeat(hex(SHA1(toString(number))), 2) || repeat('v', 20) FROM numbers({})"
 COUNT_INTACT = "SELECT countIf(startsWith(v, hex(SHA1(toString(k))))) FROM d.m SETTINGS max_threads = 1, max_block_size = 1000000"
 
 
 @contextlib.contextmanager
-def clickhouse(home, replicas, options=()):
+def clickhouse(home, replicas, options=(), more=""):
     """Yields a function that runs statements and returns their results."""
     nodes = "".join(f"<node><host>127.0.0.1</host><port>{replica.port}</port></node>" for replica in replicas)
-    (home / "config.xml").write_text(CONFIG.format(nodes=nodes, options="".join(f"<{name}>1</{name}>" for name in options)))
+    (home / "config.xml").write_text(CONFIG.format(nodes=nodes, more=more, options="".join(f"<{name}>1</{name}>" for name in options)))
     command = [sys.executable, "-c", PROGRAM, f"{home}/data?config-file={home}/config.xml"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as engine:
 
@@ -64,7 +67,7 @@ def clickhouse(home, replicas, options=()):
             return " ".join("".join(lines).split())
 
         try:
-            assert run("CREATE DATABASE d", CREATE_MAP) == ""
+            assert run("CREATE DATABASE IF NOT EXISTS d", CREATE_MAP) == ""
             yield run
         finally:
             engine.kill()
@@ -119,7 +122,7 @@ def test_an_altered_named_collection_reaches_the_other_server(tmp_path):
         homes = [tmp_path / name for name in "ab"]
         for home in homes:
             home.mkdir()
-        with clickhouse(homes[0], replicas) as first, clickhouse(homes[1], replicas) as second:
+        with clickhouse(homes[0], replicas, more=COLLECTIONS) as first, clickhouse(homes[1], replicas, more=COLLECTIONS) as second:
             steps = {"fruit": "CREATE NAMED COLLECTION shop AS fruit='pear'", "nut": "ALTER NAMED COLLECTION shop SET nut='pecan'"}
             for key, statement in steps.items():
                 assert first(statement) == ""
