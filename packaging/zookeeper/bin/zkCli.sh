@@ -1,26 +1,31 @@
 #!/bin/bash
-# Runs one command, or else `falconer shell`, with the options of ZooKeeper's script of this name.
+# Runs one command, or else those on standard input, with the options, grammar and exit codes of ZooKeeper's script of this name.
 set -euo pipefail
+falconer_lib=$(dirname "$(dirname "$(realpath "$0")")")/lib falconer_arguments=("$@")
+# shellcheck source-path=SCRIPTDIR source=../lib/env-scripts.sh
+. "$falconer_lib/env-scripts.sh"
+set -- "${falconer_arguments[@]}"
 # shellcheck source-path=SCRIPTDIR source=../lib/common.sh
-. "$(dirname "$(realpath "$0")")/../lib/common.sh"
+. "$falconer_lib/common.sh"
 
 usage="usage: zkCli.sh [-server HOST:PORT,...] [-timeout MILLISECONDS] [-client-configuration FILE] [COMMAND [ARGUMENT...]]"
-options=()
+options=() client_file=
 while [[ ${1:-} = -* ]]; do
+    [[ $1 != @(-waitforconnection|-r) ]] || { shift; continue; }
+    # An empty variable must not select the default server, or turn TLS off.
+    [[ -n ${2:-} ]] || fail "$usage"
     case $1 in
-        -waitforconnection | -r) shift; continue ;;
-        -server) export FALCONER_SERVER=${2:-} ;;
-        -client-configuration) export FALCONER_CLIENT_CONFIG=${2:-} ;;
+        -server) export FALCONER_SERVER=$2 ;;
+        -client-configuration) client_file=$2 ;;
         -timeout)
             [[ ${2:-} =~ ^[1-9][0-9]*$ ]] || fail "$usage"
             options=(--timeout $((($2 + 999) / 1000)))
             ;;
         *) fail "$usage" ;;
     esac
-    shift 2 || fail "$usage"
+    shift 2
 done
-read_env_scripts CLIENT_JVMFLAGS JVMFLAGS
-export_client_properties "${CLIENT_JVMFLAGS:-}" "${JVMFLAGS:-}"
+export_client_properties "$client_file" "${CLIENT_JVMFLAGS:-}" "${JVMFLAGS:-}"
 # ZooKeeper's client sets a hard quota whether or not the server enforces it.
 export FALCONER_FORCE_QUOTA=true
 # The login of Bitnami's image.
@@ -29,15 +34,6 @@ if is_on "${ZOO_ENABLE_AUTH:-}" && [[ -n ${ZOO_CLIENT_USER:-} ]]; then
     export FALCONER_SASL=${FALCONER_SASL:-$ZOO_CLIENT_USER:${ZOO_CLIENT_PASSWORD:-}}
 fi
 
-[[ $# -gt 0 ]] || exec falconer shell --zkcli "${options[@]}"
-[[ $1 != quit ]] || exec falconer shell "${options[@]}" <<<"ls /" >/dev/null
-
-# Scripts parse the output of these commands, so it has ZooKeeper's form.
-command=(falconer "$1" "${options[@]}" "${@:2}")
-case $1:$# in
-    ls:2) names=$("${command[@]}") && echo "[${names//$'\n'/, }]" ;;
-    get:2) "${command[@]}" | cat && echo ;;
-    create:*) path=$("${command[@]}") && echo "Created $path" >&2 ;;
-    deleteall:*) "${command[@]}" --yes ;;
-    *) exec "${command[@]}" ;;
-esac
+# Health checks use `quit` to see whether the server responds.
+[[ ${1:-} != quit ]] || exec falconer shell --zkcli "${options[@]}" -- ls / >/dev/null
+exec falconer shell --zkcli "${options[@]}" -- "$@"
