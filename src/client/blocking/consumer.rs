@@ -98,7 +98,7 @@ impl FeedOptions {
     /// Returns the path on the server, which includes the chroot.
     #[doc(hidden)]
     pub fn full_path(&self) -> Result<String, ConsumerError> {
-        let path = path::node(&self.path)
+        let path = path::node_to_read(&self.path)
             .map_err(|why| ConsumerError::Invalid(format!("{}: {why}", self.path)))?;
         let (_, chroot) = split_chroot(&self.access.server);
         Ok(if chroot.is_empty() {

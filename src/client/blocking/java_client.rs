@@ -49,14 +49,18 @@ impl ClientProperties {
 
     /// Returns the value of exactly this key, with or without the prefix `zookeeper.`.
     fn written(&self, key: &str) -> Option<&str> {
-        let prefixed = self.0.get(&format!("zookeeper.{key}"));
-        prefixed.or(self.0.get(key)).map(String::as_str)
+        self.prefixed(key).or(self.0.get(key).map(String::as_str))
+    }
+
+    /// Kafka's names need the prefix. Without it, they configure the connections to its brokers.
+    fn prefixed(&self, key: &str) -> Option<&str> {
+        self.0.get(&format!("zookeeper.{key}")).map(String::as_str)
     }
 
     /// Returns the values of one of ZooKeeper's keys. Kafka's comes first, as it wins in Kafka.
     fn values(&self, key: &str) -> impl Iterator<Item = &str> {
         let kafka = KAFKA_KEYS.iter().find(|(own, _)| *own == key);
-        let kafka = kafka.and_then(|(_, name)| self.written(name));
+        let kafka = kafka.and_then(|(_, name)| self.prefixed(name));
         let values = [kafka, self.written(key)].into_iter().flatten();
         values.filter(|value| !value.is_empty())
     }
@@ -141,7 +145,7 @@ impl ClientProperties {
     }
 
     fn verifies_host(&self) -> bool {
-        match self.written(KAFKA_HOST_CHECK) {
+        match self.prefixed(KAFKA_HOST_CHECK) {
             Some(algorithm) => algorithm.trim().eq_ignore_ascii_case("HTTPS"),
             None => !self.is_false("ssl.hostnameVerification"),
         }
@@ -172,4 +176,23 @@ fn both_names(key: &str) -> String {
 fn unsupported(key: &str, why: &str) -> String {
     let key = both_names(key);
     format!("{key} requests a protection that Falconer cannot provide: {why}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kafkas_keys_for_its_brokers_do_not_apply() {
+        let access = read(
+            "zookeeper.ssl.client.enable=true\n\
+             zookeeper.ssl.trustStore.location=zookeeper.jks\n\
+             ssl.truststore.location=brokers.jks\n\
+             ssl.endpoint.identification.algorithm=\n",
+        )
+        .unwrap();
+
+        assert_eq!(access.tls.trust, Some("zookeeper.jks".into()));
+        assert!(access.verifies_host);
+    }
 }
