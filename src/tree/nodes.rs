@@ -376,7 +376,7 @@ impl NodeStore {
     }
 
     /// Stores and indexes a node. The caller must add it to its parent's children and totals. A
-    /// node that has a number already gets that record back.
+    /// node that has a number already gets that record back, without descendants.
     #[inline(always)]
     pub(super) fn create(
         &mut self,
@@ -388,7 +388,10 @@ impl NodeStore {
     ) -> NodeLocation {
         let handle = NodeBlock::store(heap, fields, name, data);
         if fields.number != NONE {
-            self.change_record(heap, fields.number, |record| record.node = handle);
+            self.change_record(heap, fields.number, |record| {
+                record.node = handle;
+                record.below = Default::default();
+            });
         } else if fields.owner != 0 {
             let number = self.add_record(heap, handle, fields);
             NodeBlock::set_number(heap, handle, number);

@@ -119,13 +119,6 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
                 ..target
             });
             self.pending[from..].reverse();
-
-            // The descendants are subtracted only from the top's ancestors, and the record may be
-            // restored.
-            let (heap, root) = self.step.state.parts();
-            root.nodes.change_record(heap, parent, |record| {
-                record.below = SubtreeTotals::default()
-            });
         }
         self.unlink_siblings(parent, top.parent, 1, gone);
         self.finish();

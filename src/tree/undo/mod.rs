@@ -122,8 +122,11 @@ impl TreeState {
     #[cold]
     pub(super) fn undo_changes(&mut self) {
         self.undo.is_open = false;
-        // Their nodes come back.
-        self.undo.numbers.clear();
+        if !self.undo.numbers.is_empty() {
+            // Their nodes come back with empty totals, to which no deferred change may be added.
+            self.undo.numbers.clear();
+            self.write_totals();
+        }
 
         while let Some(record) = self.undo.records.pop() {
             self.undo(record);

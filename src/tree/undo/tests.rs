@@ -188,6 +188,30 @@ fn a_multi_is_undone_exactly_if_one_of_its_changes_is_inconsistent() {
     assert!(state.skipped_changes() > 1000);
 }
 
+/// Deleting the quota's own nodes shortens the text of its usage, in the subtree that is being deleted.
+#[test]
+fn undoing_restores_totals_that_changed_during_a_subtree_delete() {
+    const QUOTA: &str = "/zookeeper/quota/zookeeper";
+    let mut state = TreeState::new(true);
+    assert!(!apply(&mut state, &OwnedOp::CreateSession(SESSION)));
+    let names = ["a", "b", "c", "d", "zookeeper_limits", "zookeeper_stats"];
+    let children = names
+        .iter()
+        .zip(1..)
+        .map(|(name, creates)| create(&format!("{QUOTA}/{name}"), creates));
+    let nodes = [create(QUOTA, 1)].into_iter().chain(children);
+    assert!(!apply(&mut state, &OwnedOp::Multi(nodes.collect())));
+    let before = describe(&state);
+
+    let delete = OwnedChange::DeleteTree { path: QUOTA.into() };
+    assert!(apply(
+        &mut state,
+        &OwnedOp::Multi(vec![delete.clone(), delete])
+    ));
+
+    assert_eq!(describe(&state), before);
+}
+
 #[test]
 fn undoing_leaks_no_memory() {
     let mut state = TreeState::new(true);
