@@ -25,7 +25,8 @@ def fsync_us(directory: pathlib.Path) -> float:
     with tempfile.TemporaryFile(dir=directory) as file:
         for _ in range(101):
             began = time.perf_counter()
-            os.pwritev(file.fileno(), [bytes(4096)], 0, os.RWF_DSYNC)
+            os.pwrite(file.fileno(), bytes(4096), 0)
+            os.fdatasync(file)
             times.append(time.perf_counter() - began)
     return statistics.median(times) * 1e6
 

@@ -61,7 +61,12 @@ def longest_cpu_stall_ms(cpu, over):
 
 def longest_disk_stall_ms(over):
     with tempfile.TemporaryFile(dir=servers.ROOT / "target" / "tmp") as file:
-        return longest_ms(lambda: os.pwritev(file.fileno(), [bytes(4096)], 0, os.RWF_DSYNC), over, 0.005)
+
+        def write_durably():
+            os.pwrite(file.fileno(), bytes(4096), 0)
+            os.fdatasync(file)
+
+        return longest_ms(write_durably, over, 0.005)
 
 
 def measure_with_readers(port, seconds):

@@ -10,10 +10,13 @@ year=$((365 * 94))
 
 key() { openssl genpkey -quiet -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out "$work/$1.key"; }
 
-authority() { # NAME SUBJECT
+self_signed() { # NAME SUBJECT [OPTION...]
     key "$1"
-    openssl req -x509 -new -utf8 -key "$work/$1.key" -subj "$2" -days "$year" -out "$work/$1.crt"
+    openssl req -x509 -new -utf8 -key "$work/$1.key" -subj "$2" -days "$year" -out "$work/$1.crt" "${@:3}"
 }
+
+# RFC 5280 requires a CA to state its key usage, and Python refuses one that does not.
+authority() { self_signed "$1" "$2" -addext keyUsage=critical,keyCertSign,cRLSign; }
 
 # NAME AUTHORITY SUBJECT EXTENSIONS [FIRST LAST]: NAME.pem with key and certificate.
 signed() {
@@ -63,7 +66,7 @@ signed expired ca '/O=Falconer/CN=expired' "$both" 20200101000000Z 2021010100000
 signed foreign other '/O=Falconer/CN=alice' "$both"
 openssl ca -config "$work/ca.cnf" -cert "$work/ca.crt" -keyfile "$work/ca.key" -revoke "$work/revoked.crt" 2>/dev/null
 openssl ca -config "$work/ca.cnf" -cert "$work/ca.crt" -keyfile "$work/ca.key" -gencrl -out revocations.pem 2>/dev/null
-authority self '/O=Falconer/CN=by hand'
+self_signed self '/O=Falconer/CN=by hand'
 cat "$work/self.key" "$work/self.crt" >self.pem
 
 # The server's key in every kind of store. The first PEM has its certificates in another order than usual.

@@ -1,6 +1,7 @@
 """Clients that contend for a lock, and record when they believe that they hold it. All times are on the monotonic clock."""
 
 import contextlib
+import ctypes
 import math
 import os
 import select
@@ -22,6 +23,14 @@ JOB = ["sh", "-c", "echo $$; exec sleep 300"]
 def java(name, *arguments):
     source = Path(__file__).parents[1] / "java" / f"{name}.java"
     return ["java", "-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp", f"{servers.CLASSPATH}/*", source, *arguments]
+
+
+def open_process(pid):
+    """Returns a descriptor that becomes readable when the process ends. Not every build of Python has `os.pidfd_open`."""
+    descriptor = ctypes.CDLL(None, use_errno=True).pidfd_open(pid, 0)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), f"cannot watch process {pid}")
+    return descriptor
 
 
 class Contender:
@@ -81,7 +90,7 @@ class Job(Contender):
     def watch(self):
         with self.child.stdout as output, contextlib.suppress(ProcessLookupError):
             if pid := output.readline():
-                with open(os.pidfd_open(int(pid)), "rb", buffering=0) as process:
+                with open(open_process(int(pid)), "rb", buffering=0) as process:
                     self.believe(True)
                     select.select([process], [], [])
                     self.believe(False)
