@@ -21,7 +21,6 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 GOLDEN = ROOT / "tests" / "golden"
-VERSION = "Apache ZooKeeper 3.9.3"
 
 CREATE, DELETE, EXISTS, GET_DATA, SET_DATA, GET_ACL, SET_ACL, GET_CHILDREN, SYNC = range(1, 10)
 PING, GET_CHILDREN2, CHECK, MULTI, CREATE2, RECONFIG, CHECK_WATCHES, REMOVE_WATCHES = range(11, 19)
@@ -731,7 +730,8 @@ def run(scenario, class_path):
         scenario(record)
     finally:
         server.stop()
-    head = f"# Captured from {VERSION} by tests/interop/capture_golden.py, scenario `{scenario.__name__}`."
+    release = re.search(r"/zookeeper-([\d.]+)\.jar", class_path)[1]
+    head = f"# Captured from Apache ZooKeeper {release} by tests/interop/capture_golden.py, scenario `{scenario.__name__}`."
     (GOLDEN / f"{scenario.__name__}.hex").write_text("\n".join([head, *record.lines]) + "\n")
     print(f"{scenario.__name__}: {sum(1 for line in record.lines if not line.startswith('#'))} frames")
 

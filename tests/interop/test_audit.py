@@ -13,6 +13,13 @@ from kazoo.security import ACL, Id, make_digest_acl
 
 pytestmark = [pytest.mark.falconer_only("runs a ZooKeeper beside Falconer"), pytest.mark.needs("zookeeper")]
 SETTINGS = {"tickTime": 500, "maxClientCnxns": 0, "4lw.commands.whitelist": "*"}
+# Log4j's default layout leaves out the logger's name.
+LOG4J = """appender.out.type = Console
+appender.out.name = out
+appender.out.layout.type = PatternLayout
+appender.out.layout.pattern = %p %c: %m%n
+rootLogger = INFO, out
+"""
 FIELDS = re.compile(r"\b(INFO|ERROR) .*?((?:session|user)=.*)")
 
 
@@ -64,8 +71,9 @@ def said(text):
 
 
 def test_the_lines_are_zookeepers(make_server):
-    java = ["-Dzookeeper.audit.enable=true", "-Dlog4j2.level=INFO"]
-    apache = make_server(settings=SETTINGS, apache=True, java_options=java).start()
+    apache = make_server(settings=SETTINGS, apache=True, java_options=["-Dzookeeper.audit.enable=true"])
+    (apache.home / "log4j2.properties").write_text(LOG4J)
+    apache.start()
     own = make_server(settings=SETTINGS)
     file = own.home / "audit.log"
     own.settings = {**SETTINGS, "audit.enable": "true", "audit.file": file}

@@ -47,7 +47,8 @@ def results():
         ran = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=RUN_LIMIT_S)
         assert ran.returncode == 0, ran.stdout
         assert server.alive(), server.log()
-        yield dict(line.split(" ", 1) for line in ran.stdout.splitlines())
+        # Curator logs an error when `close` interrupts one of its threads, and that goes to the same output.
+        yield dict(re.findall(r"^(\w+) (ok|failed: .*)$", ran.stdout, re.MULTILINE))
     finally:
         server.remove()
 

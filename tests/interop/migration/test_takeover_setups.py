@@ -124,7 +124,8 @@ def use_optional_tls_and_sasl(takeover):
     module = "org.apache.zookeeper.server.auth.DigestLoginModule required"
     jaas.write_text(f'QuorumServer {{ {module} user_zk="pw"; }};\nQuorumLearner {{ {module} username="zk" password="pw"; }};\n')
     for server in takeover.old.servers:
-        server.java_options.append(f"-Djava.security.auth.login.config={jaas}")
+        # ZooKeeper refuses DIGEST-MD5 in its FIPS mode, which is the default.
+        server.java_options += [f"-Djava.security.auth.login.config={jaas}", "-Dzookeeper.fips-mode=false"]
         server.settings |= {
             "sslQuorum": "true",
             "portUnification": "true",
