@@ -11,7 +11,7 @@ import java.util.Map;
 import java.util.Set;
 
 /**
- * Follows the change feed over server-sent events, and resumes on the next server after a failure. Needs only Java 11.
+ * Follows the change feed over server-sent events, and resumes on the next server after a failure. Needs only Java 25.
  *
  * <pre>java examples/FeedEvents.java URL,... PATH [POSITION]</pre>
  *

@@ -1,4 +1,4 @@
-# Runs one command in the environment that the checks expect: Debian 12, as root.
+# Runs one command in the environment that the checks expect: Debian 12, as root, with the toolchains of .ci/toolchains.
 name: check
 
 on:
@@ -40,8 +40,10 @@ jobs:
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup component add clippy rustfmt
           apt-get -qq update
-          apt-get -qq install -y --no-install-recommends btrfs-progs python3-pip python3-venv
+          apt-get -qq install -y --no-install-recommends btrfs-progs
           .ci/install faults
+          .ci/toolchains
+          echo "$PWD/target/toolchains/bin" >>"$GITHUB_PATH"
       # Under cgroup v2, a cgroup with processes cannot pass the memory controller to its children.
       - name: Allow memory limits
         run: |

@@ -76,7 +76,7 @@ class RunningLoad:
             words += ["-w", 2 if "--start-at" in flags else 0, "-d", LOAD_S, "--keep", "--json", *flags]
         self.generator = subprocess.Popen([str(word) for word in ("nice", "-n", niceness, *words)], stdout=subprocess.PIPE, text=True)
 
-    def __enter__(self) -> "RunningLoad":
+    def __enter__(self) -> RunningLoad:
         return self
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:

@@ -77,7 +77,7 @@ class Container:
             assert time.monotonic() < deadline, f"timed out on host {self.host}:\n{self.log()}"
             time.sleep(0.3)
 
-    def wait_until_serving(self) -> "Container":
+    def wait_until_serving(self) -> Container:
         self.wait_until(lambda: "serving clients on" in self.log())
         return self
 

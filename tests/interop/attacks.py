@@ -1059,7 +1059,7 @@ def insist_on(port, letter, version):
                 client.stdin.write(letter)
                 client.stdin.flush()
             except BrokenPipeError:
-                client.wait()
+                client.communicate()
                 clients[at] = subprocess.Popen(command, **pipes)
         time.sleep(0.002)
     for client in clients:

@@ -48,7 +48,7 @@ def decode_events(lines: Iterable[bytes]) -> Iterator[Event]:
             raise PositionLost(data["reason"])
 
 
-def read_events(sock: socket.socket, server: Server, request: Request, start: str | int) -> Generator[Event, None, None]:
+def read_events(sock: socket.socket, server: Server, request: Request, start: str | int) -> Generator[Event]:
     parameters = [("path", path) for path in request.full_paths]
     parameters += [("from", hex(start) if isinstance(start, int) else start), ("kinds", ",".join(request.kinds))]
     parameters += [(name, json.dumps(bool(getattr(request, name)))) for name in ("recursive", "data", "previous")]

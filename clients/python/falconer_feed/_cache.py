@@ -19,7 +19,7 @@ class Cache(Mapping[str, Node]):
     that error. `on_change` runs on the background thread after each snapshot and transaction.
     """
 
-    def __init__(self, feed: Feed, on_change: Callable[["Cache", Event], object] | None = None) -> None:
+    def __init__(self, feed: Feed, on_change: Callable[[Cache, Event], object] | None = None) -> None:
         if feed._request.kinds or feed._checkpoint:
             raise ValueError("a cache needs a feed without kinds and without a checkpoint")
         self._feed, self._on_change = feed, on_change

@@ -144,7 +144,7 @@ def decode_events(session: Session, expects_snapshot: bool) -> Iterator[Event]:
             raise PositionLost(LOST[number]) if number in LOST else ConnectionError(f"the server ended the feed with error {number}")
 
 
-def read_events(sock: socket.socket, server: Server, request: Request, start: str | int) -> Generator[Event, None, None]:
+def read_events(sock: socket.socket, server: Server, request: Request, start: str | int) -> Generator[Event]:
     try:
         session = Session(sock, request.timeout)
         try:

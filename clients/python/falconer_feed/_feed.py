@@ -21,6 +21,8 @@ from ._request import Request, Server, check_start, parse_servers
 
 log = logging.getLogger("falconer_feed")
 RETRY_DELAY_MIN_S, RETRY_DELAY_MAX_S = 0.05, 1.0
+# OpenSSL's X509_V_ERR_CA_CERT_MISSING_KEY_USAGE. Python verifies strictly, so it refuses a CA that other clients accept.
+CA_WITHOUT_KEY_USAGE = 92
 # The alerts by which a server rejects a handshake, as OpenSSL names them.
 TLS_REJECTIONS = {
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": "requires a client certificate",
@@ -81,7 +83,7 @@ class Feed:
         self._position: str | None = None
         self._server: Server | None = None
         self._socket: socket.socket | None = None
-        self._events: Generator[Event, None, None] | None = None
+        self._events: Generator[Event] | None = None
         self._closed = threading.Event()
         # Reentrant, because a signal handler may close the feed.
         self._lock = threading.RLock()
@@ -159,7 +161,7 @@ class Feed:
             if self._checkpoint:
                 self._checkpoint.close()
 
-    def _follow(self) -> Generator[Event, None, None]:
+    def _follow(self) -> Generator[Event]:
         """Another server may retain more history or have other settings, so a refusal is final only once all have had their chance."""
         failures: dict[Server, Exception] = {}
         deadline, delay = 0.0, 0.0
@@ -193,7 +195,7 @@ class Feed:
         if is_overdue and self._position is None:
             raise Unreachable("; ".join(f"cannot connect to {server}: {error}" for server, error in failures.items()))
 
-    def _read(self, server: Server) -> Generator[Event, None, None]:
+    def _read(self, server: Server) -> Generator[Event]:
         self._socket = socket.create_connection((server.host, server.port), self._request.timeout)
         try:
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -206,7 +208,8 @@ class Feed:
             else:
                 yield from _client_port.read_events(self._socket, server, self._request, self._start)
         except ssl.SSLCertVerificationError as error:
-            raise Rejected(f"cannot verify the certificate of {server}: {error.verify_message}") from error
+            remedy = "; sign the CA's certificate again with keyUsage=keyCertSign" if error.verify_code == CA_WITHOUT_KEY_USAGE else ""
+            raise Rejected(f"cannot verify the certificate of {server}: {error.verify_message}{remedy}") from error
         except ssl.SSLError as error:
             if error.reason not in TLS_REJECTIONS:
                 raise

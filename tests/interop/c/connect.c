@@ -7,7 +7,7 @@
 #undef zookeeper_init
 #undef zookeeper_init2
 
-static void start_sasl(void) { sasl_client_init(NULL); }
+static void start_sasl() { sasl_client_init(nullptr); }
 
 /* Of `given`, only the chroot is used. */
 zhandle_t *zookeeper_init2(const char *given, watcher_fn watcher, int timeout_ms, const clientid_t *session, void *context, int flags,
@@ -24,11 +24,11 @@ zhandle_t *zookeeper_init2(const char *given, watcher_fn watcher, int timeout_ms
     zoo_sasl_params_t sasl = {.service = "zookeeper", .host = "zk-sasl-md5", .mechlist = "DIGEST-MD5"};
     if (user) {
         pthread_once(&sasl_started, start_sasl);
-        sasl.callbacks = zoo_sasl_make_basic_callbacks(user, NULL, getenv("SITE_PASSWORD_FILE"));
+        sasl.callbacks = zoo_sasl_make_basic_callbacks(user, nullptr, getenv("SITE_PASSWORD_FILE"));
     }
-    return zookeeper_init_internal(hosts, watcher, timeout_ms, session, context, flags, log, pem ? &tls : NULL, user ? &sasl : NULL);
+    return zookeeper_init_internal(hosts, watcher, timeout_ms, session, context, flags, log, pem ? &tls : nullptr, user ? &sasl : nullptr);
 }
 
 zhandle_t *zookeeper_init(const char *given, watcher_fn watcher, int timeout_ms, const clientid_t *session, void *context, int flags) {
-    return zookeeper_init2(given, watcher, timeout_ms, session, context, flags, NULL);
+    return zookeeper_init2(given, watcher, timeout_ms, session, context, flags, nullptr);
 }

@@ -52,9 +52,9 @@ static void set_all(zhandle_t *writer) {
         failed_sets = 0;
         pending_sets = NODES;
         for (int node = 0; node < NODES; node++) {
-            int code = zoo_aset(writer, paths[node], "value", 5, -1, on_set, NULL);
+            int code = zoo_aset(writer, paths[node], "value", 5, -1, on_set, nullptr);
             if (code != ZOK) {
-                on_set(code, NULL, NULL);
+                on_set(code, nullptr, nullptr);
             }
         }
         while (pending_sets > 0) {
@@ -63,15 +63,15 @@ static void set_all(zhandle_t *writer) {
     } while (failed_sets > 0);
 }
 
-int main(void) {
+int main() {
     signal(SIGPIPE, SIG_IGN);
     setlinebuf(stdout);
     zoo_set_debug_level(ZOO_LOG_LEVEL_ERROR);
-    zhandle_t *watcher = zookeeper_init("", on_session, SESSION_TIMEOUT_MS, NULL, NULL, 0);
-    zhandle_t *writer = zookeeper_init("", on_session, SESSION_TIMEOUT_MS, NULL, NULL, 0);
+    zhandle_t *watcher = zookeeper_init("", on_session, SESSION_TIMEOUT_MS, nullptr, nullptr, 0);
+    zhandle_t *writer = zookeeper_init("", on_session, SESSION_TIMEOUT_MS, nullptr, nullptr, 0);
     for (int node = 0; node < NODES; node++) {
         sprintf(paths[node], "/c-%d", node);
-        while (is_lost(zoo_create(watcher, paths[node], "", 0, &ZOO_OPEN_ACL_UNSAFE, ZOO_EPHEMERAL, NULL, 0))) {
+        while (is_lost(zoo_create(watcher, paths[node], "", 0, &ZOO_OPEN_ACL_UNSAFE, ZOO_EPHEMERAL, nullptr, 0))) {
         }
     }
     struct pollfd input = {.fd = STDIN_FILENO, .events = POLLIN};

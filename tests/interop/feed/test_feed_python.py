@@ -192,6 +192,27 @@ def test_a_password_on_the_admin_port_gives_only_its_own_identity(make_server):
         snapshot_paths(url, auth=("super", "wrong"))
 
 
+def test_a_ca_without_a_key_usage_is_refused_until_it_is_signed_again(make_server, tmp_path):
+    def run(script):
+        subprocess.run(["bash", "-ec", script], cwd=tmp_path, check=True)
+
+    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc"
+    run(f"""
+        {request} -subj /CN=CA -keyout ca.key -out ca.pem
+        {request} -subj /CN=server -keyout server.pem -out server.crt -CA ca.pem -CAkey ca.key \
+            -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:localhost
+        cat server.crt >>server.pem
+    """)
+    server = make_server(tls_settings(ssl__keyStore__location=tmp_path / "server.pem", ssl__clientAuth="none")).start()
+    connect(server.port).create("/bob")
+    address = f"localhost:{server.settings['secureClientPort']}"
+    with pytest.raises(Rejected, match="sign the CA's certificate again"):
+        snapshot_paths(address, tls=ssl.create_default_context(cafile=tmp_path / "ca.pem"))
+
+    run("openssl x509 -in ca.pem -key ca.key -preserve_dates -extfile <(echo keyUsage=critical,keyCertSign,cRLSign) -out new-ca.pem")
+    assert "/bob" in snapshot_paths(address, tls=ssl.create_default_context(cafile=tmp_path / "new-ca.pem"))
+
+
 def test_a_password_does_not_replace_a_required_certificate(make_server):
     server = wait_until_ready(make_server(with_admin_port(tls_settings(client__plaintext="false"))).start())
     with pytest.raises(Rejected, match="client certificate"):

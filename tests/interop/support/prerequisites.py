@@ -91,11 +91,13 @@ PREREQUISITES = {
     "locked-rings": Prerequisite(locks_rings, "use a kernel that counts io_uring as locked memory, such as Linux 6.18"),
     "ipv6": Prerequisite(has_ipv6, "give the loopback interface the address ::1"),
     "jdk": programs("java", "javac", package="jdk"),
+    "debian-python": programs("/usr/bin/python3", package="debian-python"),
     "junit": Prerequisite(Path("/usr/share/java/junit-jupiter-engine.jar").exists, "run .ci/install junit"),
     "zookeeper": Prerequisite(
         lambda: servers.CLASSPATH and shutil.which("java"),
         "run .ci/install jdk zookeeper, and set ZOOKEEPER_CLASSPATH=$PWD/target/zookeeper/jars",
     ),
+    "old-zookeepers": Prerequisite(lambda: any(TARGET.glob("zookeeper/*/jars")), "run .ci/install old-zookeepers"),
     "c-client": Prerequisite(lambda: (TARGET / "c-client/cli").exists() and stepwise.CClient.library(), "run .ci/install c-client"),
     "kerberos": Prerequisite(lambda: not kdc.missing() and importlib.util.find_spec("kerberos"), "run .ci/install kerberos"),
     "prometheus": programs("prometheus", "promtool", package="prometheus"),
