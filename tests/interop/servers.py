@@ -89,6 +89,7 @@ class Server:
         self.prefix = list(prefix)
         self.apache = ORACLE if apache is None else apache
         self.java_options = list(java_options)
+        self.jars_dir = CLASSPATH
         self.log_file = self.home / "server.log"
         self.log_start = 0
         self.child = None
@@ -120,7 +121,7 @@ class Server:
 
     def apache_command(self):
         config = self.write_config({"tickTime": 2000, **(self.settings or {})})
-        jars = f"{self.home}:{CLASSPATH}/*"
+        jars = f"{self.home}:{self.jars_dir}/*"
         quiet = ["-Dzookeeper.admin.enableServer=false", "-Dlog4j2.level=WARN", "-Xmx1g", "-XX:+UseSerialGC"]
         return [*self.prefix, "java", *quiet, *self.java_options, "-cp", jars, "org.apache.zookeeper.server.quorum.QuorumPeerMain", str(config)]
 

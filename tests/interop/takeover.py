@@ -2,6 +2,7 @@
 Refuses to know what is checked with them.
 """
 
+import shutil
 import subprocess
 
 import servers
@@ -74,6 +75,16 @@ class Takeover:
         """Like `command`, for a switch that must reach its barrier."""
         with held_leader(self.old):
             return self.command("switch", *arguments, timeout_s=timeout_s)
+
+    def go_back(self):
+        """Stops the new servers after a switch, and starts the old ones on an export of their data."""
+        for server in self.new.servers:
+            server.terminate()
+        for server in self.old.servers:
+            shutil.move(server.data_dir / "version-2", server.home / "version-2.old")
+        export = [servers.BINARY, "export", "--from", *[server.data_dir for server in self.new.servers]]
+        subprocess.run([*export, "--to", *[server.data_dir for server in self.old.servers]], check=True, timeout=60)
+        self.old.start()
 
     def wait_until_ready(self, within_s=30):
         """Until `status` has nothing to complain about."""

@@ -104,6 +104,11 @@ class Load:
                 client.retry(client.get, "/load")
                 self.holder = None
 
+    def wait_for_writes(self):
+        """Waits until each client that counts has had twenty further writes acknowledged."""
+        before = {number: self.acknowledged.get(number, 0) for number in range(0, len(self.clients), 2)}
+        wire.eventually(lambda: all(self.acknowledged.get(number, 0) >= count + 20 for number, count in before.items()), within_s=60)
+
     def end(self):
         """Stops, and looks at what must be there."""
         self.ended.set()
@@ -293,13 +298,7 @@ def test_a_switch_that_comes_to_nothing_one_by_hand_and_the_way_back(takeover):
     holder = wire.open_session(takeover.new.leader().port, timeout_ms=30000)
     holder.create("/held", flags=wire.EPHEMERAL)
     load.end()
-    # Back.
-    [server.terminate() for server in takeover.new.servers]
-    for server in takeover.old.servers:
-        shutil.move(server.data_dir / "version-2", server.home / "version-2.old")
-    export = [servers.BINARY, "export", "--from", *[server.data_dir for server in takeover.new.servers]]
-    subprocess.run([*export, "--to", *[server.data_dir for server in takeover.old.servers]], check=True, timeout=60)
-    takeover.old.start()
+    takeover.go_back()
     hello = holder.hello
     again = wire.Connection(takeover.old.leader().port)
     assert again.handshake(timeout_ms=30000, session=hello.session, password=hello.password).session == hello.session
