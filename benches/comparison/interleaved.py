@@ -245,7 +245,9 @@ class Bench(contextlib.ExitStack):
             return report
         # log-only stores no nodes.
         more = ["--skip-final-check"] * (service.name == LOG_ONLY)
-        return self.loadgen(service, *load.arguments(), "-w", warmup, "-d", seconds, "--keep", *more)
+        # --ops takes the place of the duration.
+        duration = [] if "--ops" in load.arguments() else ["-d", seconds]
+        return self.loadgen(service, *load.arguments(), "-w", warmup, *duration, "--keep", *more)
 
     def run(self, name: str, load: Load, arguments: Sequence[object] = (), count: int = 1, cpus: Sequence[int] = CPUS) -> Report:
         """Applies a load to a new server. ZooKeeper instead keeps its JVM, which is warmed up with each load that is new to it."""
