@@ -57,7 +57,8 @@ class CountedServers(contextlib.ExitStack):
 
         # /dev/shm may forbid executable files.
         slow_clock = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory())) / "slow_clock.so"
-        subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", slow_clock, pathlib.Path(__file__).with_name("slow_clock.c")], check=True)
+        source = pathlib.Path(__file__).with_name("slow_clock.c")
+        subprocess.run(["gcc", "-std=gnu23", "-O2", "-shared", "-fPIC", "-o", slow_clock, source], check=True)
         for member in self.members:
             callgrind.wrap(member, "--separate-threads=yes", "--compress-strings=no", "--compress-pos=no")
             command = ["env", f"LD_PRELOAD={slow_clock}", f"GLIBC_TUNABLES={NO_REP_INSTRUCTIONS}", *member.command()]

@@ -18,7 +18,7 @@ static struct timespec scaled(struct timespec time, long multiplier, long diviso
 
 int clock_gettime(clockid_t clock, struct timespec *time) {
     static int (*real)(clockid_t, struct timespec *);
-    if (real == NULL) real = dlsym(RTLD_NEXT, "clock_gettime");
+    if (real == nullptr) real = dlsym(RTLD_NEXT, "clock_gettime");
 
     int result = real(clock, time);
     if (result == 0 && (clock == CLOCK_MONOTONIC || clock == CLOCK_BOOTTIME)) *time = scaled(*time, 1, SLOWDOWN);
@@ -28,7 +28,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 // Rust's timed waits pass a deadline on the slow clock. For the kernel it would have passed already, and the thread would spin.
 long syscall(long number, ...) {
     static long (*real)(long, ...);
-    if (real == NULL) real = dlsym(RTLD_NEXT, "syscall");
+    if (real == nullptr) real = dlsym(RTLD_NEXT, "syscall");
 
     long words[6];
     va_list arguments;

@@ -2,7 +2,7 @@
 #include <signal.h>
 #include <unistd.h>
 
-int main(void) {
+int main() {
     signal(SIGTERM, _exit);
     for (;;) pause();
 }

@@ -9,6 +9,7 @@ import subprocess
 import time
 from pathlib import Path
 
+import preload
 import pytest
 import servers
 import wire
@@ -159,7 +160,7 @@ def test_a_member_needs_a_choice_of_procedure(ensemble, tmp_path):
 @pytest.mark.slow
 def test_a_duration_counts_back_from_the_clock_of_the_ensemble(source, tmp_path, monkeypatch):
     backup, skewed = tmp_path / "backup", tmp_path / "skewed_clock.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", skewed, Path(__file__).with_name("skewed_clock.c")], check=True)
+    preload.build(Path(__file__).with_name("skewed_clock.c"), skewed)
     monkeypatch.setitem(os.environ, "LD_PRELOAD", str(skewed))
     with Follower(backup, "--server", source.hosts) as follower:
         follower.wait_until_current()

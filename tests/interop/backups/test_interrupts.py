@@ -5,6 +5,7 @@ import signal
 import subprocess
 from pathlib import Path
 
+import preload
 import pytest
 import servers
 import wire
@@ -18,7 +19,7 @@ MARKER = b"confidential"
 @pytest.fixture(scope="module")
 def hang_in_sync(tmp_path_factory):
     path = tmp_path_factory.mktemp("preload") / "hang_in_sync.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", path, Path(__file__).with_name("hang_in_sync.c")], check=True)
+    preload.build(Path(__file__).with_name("hang_in_sync.c"), path)
     return path
 
 

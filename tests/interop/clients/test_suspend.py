@@ -2,9 +2,9 @@
 
 import contextlib
 import signal
-import subprocess
 from pathlib import Path
 
+import preload
 import pytest
 import servers
 import wire
@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.falconer_only("ZooKeeper has no lease"), pytest.mark.s
 def suspendable(tmp_path):
     """The prefix of a server whose monotonic clock stops with its process."""
     library = tmp_path / "suspended_clock.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("suspended_clock.c")], check=True)
+    preload.build(Path(__file__).with_name("suspended_clock.c"), library)
     return ["env", f"LD_PRELOAD={library}"]
 
 

@@ -5,6 +5,7 @@ import subprocess
 import time
 import tomllib
 
+import preload
 import pytest
 import servers
 import wire
@@ -20,7 +21,7 @@ MOUNT = 'mount --bind "$0/system" /sys/devices/system && mount --bind /dev/null 
 @pytest.fixture(scope="module")
 def library(tmp_path_factory):
     path = tmp_path_factory.mktemp("affinity") / "fake_affinity.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", path, pathlib.Path(__file__).with_name("fake_affinity.c")], check=True)
+    preload.build(pathlib.Path(__file__).with_name("fake_affinity.c"), path)
     return path
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import drills
 import prerequisites
+import preload
 import pytest
 import servers
 import takeover
@@ -34,7 +35,7 @@ SETTINGS = {**takeover.NEW, "admin.enableServer": "true", "admin.serverPort": 0}
 @pytest.fixture
 def set_days_ahead(tmp_path, monkeypatch):
     library = tmp_path / "later_date.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("later_date.c")], check=True)
+    preload.build(Path(__file__).with_name("later_date.c"), library)
     monkeypatch.setenv("DAYS_AHEAD", "0")
     monkeypatch.setenv("LD_PRELOAD", str(library))
     return lambda days: monkeypatch.setenv("DAYS_AHEAD", str(days))
