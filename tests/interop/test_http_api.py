@@ -41,6 +41,8 @@ ASKED = [
     ("get", "/api/search", {"path": "/a", "text": "N-", "limit": 5}, None, 200),
     ("get", "/api/search", {"text": ""}, None, 400),
     ("get", "/api/size", {"path": "/a"}, None, 200),
+    ("get", "/api/size", {"path": "/a", "contents": "true"}, None, 200),
+    ("delete", "/api/node", {"path": "/a", "below": "true", "aversion": 1, "content_fingerprint": "0"}, None, 409),
     ("get", "/api/size", {"path": "/none"}, None, 404),
     ("get", "/api/identity", {}, None, 200),
     ("get", "/api/ensemble", {}, None, 200),

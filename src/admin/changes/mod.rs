@@ -5,9 +5,10 @@
 //! `setAcl`, so that precondition is compared with the tree just before the write.
 
 mod acl;
+mod invalid;
 mod precondition;
 
-pub use precondition::fingerprint;
+pub use precondition::SubtreeState;
 
 use super::response::HttpResponse;
 use super::web::parameter;
@@ -42,6 +43,8 @@ pub struct TreeWrite {
     expected: ExpectedStat,
     /// The checks of the subtree, once [`TreeWrite::resolve`] has found them.
     subtree_checks: Vec<(String, ExpectedStat)>,
+    /// What to tell the caller if the leader rejects the ACL, for which it gives no reason.
+    acl_refusal: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -65,8 +68,21 @@ enum TreeWriteKind {
     /// Deletes the node and its subtree.
     DeleteAll {
         nodes_max: u32,
-        fingerprint: Option<String>,
+        fingerprint: Option<(SubtreeState, String)>,
     },
+}
+
+impl TreeWriteKind {
+    fn given_acl(&self) -> Option<&EncodedAcl> {
+        match self {
+            TreeWriteKind::Create {
+                acl: NewAcl::Given(acl),
+                ..
+            }
+            | TreeWriteKind::SetAcl { acl, .. } => Some(acl),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -100,6 +116,7 @@ impl TreeWrite {
             path if path.starts_with('/') => Ok(TreeWrite {
                 path,
                 expected: parse_expected(query, &what)?,
+                acl_refusal: what.given_acl().map(|acl| invalid::acl(acl, auth)),
                 what,
                 subtree_checks: Vec::new(),
             }),
@@ -155,11 +172,16 @@ impl TreeWrite {
                     );
                     return Err(HttpResponse::refusal(409, &why));
                 }
-                let Some(seen) = seen else {
+                let Some((state, seen)) = seen else {
                     return Ok(self);
                 };
-                if *seen != fingerprint(node) {
-                    let why = format!("Nodes below {path} have been created or deleted.");
+                if *seen != state.fingerprint(node) {
+                    let why = match state {
+                        SubtreeState::Nodes => {
+                            format!("Nodes below {path} have been created or deleted.")
+                        }
+                        SubtreeState::Contents => format!("The subtree of {path} has changed."),
+                    };
                     return Err(HttpResponse::refusal(409, &why));
                 }
                 // The checks do not notice a new child of a leaf, but this count does.
@@ -167,7 +189,8 @@ impl TreeWrite {
                 let bytes_max = frame_bytes_max
                     .saturating_sub(DELETE_BYTES + 2 * path.len())
                     .min(CHECKS_BYTES_MAX);
-                self.subtree_checks = precondition::subtree_checks(node, may_read, bytes_max);
+                self.subtree_checks =
+                    precondition::subtree_checks(node, *state, may_read, bytes_max);
             }
             _ => {}
         }
@@ -302,9 +325,18 @@ impl TreeWrite {
             return Ok(response);
         };
         // The operations before the one that failed report OK as their error.
-        let mut errors = ops.iter().filter_map(|op| op.result.as_ref().err());
-        match errors.find(|code| **code != Code::OK) {
-            Some(code) => Err(*code),
+        let failure = ops.iter().enumerate().find_map(|(index, op)| {
+            let code = *op.result.as_ref().err()?;
+            (code != Code::OK).then_some((index, code))
+        });
+        let write_index = ops.len().saturating_sub(1);
+        let subtree_checks = write_index.saturating_sub(self.subtree_checks.len())..write_index;
+        match failure {
+            // The node existed and was readable in `resolve`, so the subtree has changed since.
+            Some((index, Code::NO_NODE | Code::NO_AUTH)) if subtree_checks.contains(&index) => {
+                Err(Code::BAD_VERSION)
+            }
+            Some((_, code)) => Err(code),
             None => ops.pop().ok_or(Code::MARSHALLING_ERROR)?.result,
         }
     }
@@ -338,7 +370,10 @@ impl TreeWrite {
                 409,
                 format!("{parent} is ephemeral and cannot have children."),
             ),
-            (Code::INVALID_ACL, _) => (400, INVALID_ACL.into()),
+            (Code::INVALID_ACL, _) => {
+                let of_parent = || format!("This server does not accept the ACL of {parent}.");
+                (400, self.acl_refusal.clone().unwrap_or_else(of_parent))
+            }
             (Code::QUOTA_EXCEEDED, _) => (409, format!("The quota of {path} is exceeded.")),
             (Code::NOT_READ_ONLY, _) => (503, "This server is in read-only mode.".into()),
             (Code::BAD_ARGUMENTS, _) => (400, self.why_bad_arguments()),
@@ -365,10 +400,7 @@ impl TreeWrite {
     fn why_bad_arguments(&self) -> String {
         let path = &self.path;
         match self.what {
-            _ if !paths::validate(path) => format!(
-                "{path} is not a valid path. A name cannot be empty, \".\" or \"..\", and cannot \
-                 contain control characters or characters such as emoji."
-            ),
+            _ if !paths::validate(path) => invalid::path(path),
             TreeWriteKind::Delete { .. } | TreeWriteKind::DeleteAll { .. }
                 if paths::is_special(path) =>
             {
@@ -384,10 +416,6 @@ impl TreeWrite {
         }
     }
 }
-
-const INVALID_ACL: &str = "The ACL is invalid. It must not be empty or too long, each scheme must \
-    be enabled, and each id must suit its scheme. The scheme auth needs a caller who has signed \
-    in with a password.";
 
 /// Parses a create. Ephemeral nodes are not supported, because they would be deleted as soon as the
 /// request ends.
@@ -419,12 +447,24 @@ fn parse_delete(query: &str) -> Result<TreeWriteKind, String> {
         "" | "false" => version(query).map(|version| TreeWriteKind::Delete { version }),
         "true" => Ok(TreeWriteKind::DeleteAll {
             nodes_max: number(query, "nodes_max")?.unwrap_or(NODES_MAX),
-            fingerprint: Some(parameter(query, "fingerprint")).filter(|text| !text.is_empty()),
+            fingerprint: parse_fingerprint(query),
         }),
         other => Err(format!(
             "invalid below={other}: expected true (delete recursively) or false"
         )),
     }
+}
+
+/// The fingerprint of the contents covers the other one, and so takes precedence.
+fn parse_fingerprint(query: &str) -> Option<(SubtreeState, String)> {
+    let given = [
+        (
+            SubtreeState::Contents,
+            parameter(query, "content_fingerprint"),
+        ),
+        (SubtreeState::Nodes, parameter(query, "fingerprint")),
+    ];
+    given.into_iter().find(|(_, text)| !text.is_empty())
 }
 
 fn parse_set_acl(query: &str, body: &[u8], auth: &AuthConfig) -> Result<TreeWriteKind, String> {
@@ -447,6 +487,7 @@ fn parse_expected(query: &str, what: &TreeWriteKind) -> Result<ExpectedStat, Str
         _ => {
             expected.czxid = zxid(query, "czxid")?;
             expected.mzxid = zxid(query, "mzxid")?;
+            expected.aversion = number(query, "aversion")?;
         }
     }
     // Unlike the other writes, a recursive removal has no version field.

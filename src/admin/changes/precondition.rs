@@ -12,7 +12,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 const CHECK_BYTES: usize = 9 + 4 + 4 + 68;
 
 /// The fields of a node's Stat that a write requires. `None` matches any value.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct ExpectedStat {
     pub czxid: Option<i64>,
     pub mzxid: Option<i64>,
@@ -56,35 +56,66 @@ fn parents(top: NodeRef<'_>) -> impl Iterator<Item = NodeRef<'_>> {
     })
 }
 
-/// Returns a text that changes when a node of the subtree is created or deleted.
-pub fn fingerprint(top: NodeRef<'_>) -> String {
-    let mut hasher = DefaultHasher::new();
-    (top.czxid().0, top.descendants()).hash(&mut hasher);
-    for node in parents(top) {
-        (node.name(), node.czxid().0, node.pzxid().0).hash(&mut hasher);
-    }
-    format!("{:016x}", hasher.finish())
+/// Returns the nodes of a subtree that have no children.
+fn leaves(top: NodeRef<'_>) -> impl Iterator<Item = NodeRef<'_>> {
+    let descendants = parents(top).flat_map(|parent| parent.child_nodes());
+    std::iter::once(top)
+        .chain(descendants)
+        .filter(|node| node.num_children() == 0)
 }
 
-/// Returns the checks that a subtree still has its present nodes, as far as they fit in
+/// What a recursive delete requires to be unchanged.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SubtreeState {
+    /// Which nodes exist.
+    Nodes,
+    /// Also their data and their ACLs.
+    Contents,
+}
+
+impl SubtreeState {
+    /// Returns a text that changes with this state of a subtree.
+    pub fn fingerprint(self, top: NodeRef<'_>) -> String {
+        let mut hasher = DefaultHasher::new();
+        (top.czxid().0, top.descendants()).hash(&mut hasher);
+        for node in self.witnesses(top) {
+            self.expected(node).hash(&mut hasher);
+        }
+        format!("{:016x}", hasher.finish())
+    }
+
+    /// Returns the nodes whose Stat shows a change of this state. Parents come first, because the
+    /// check of one covers the existence of all its children.
+    fn witnesses(self, top: NodeRef<'_>) -> impl Iterator<Item = NodeRef<'_>> {
+        let leaves = (self == SubtreeState::Contents).then(|| leaves(top));
+        parents(top).chain(leaves.into_iter().flatten())
+    }
+
+    fn expected(self, node: NodeRef<'_>) -> ExpectedStat {
+        let has_contents = self == SubtreeState::Contents;
+        ExpectedStat {
+            czxid: Some(node.czxid().into()),
+            pzxid: Some(node.pzxid().into()),
+            mzxid: has_contents.then(|| node.mzxid().into()),
+            aversion: has_contents.then(|| node.aversion()),
+            version: None,
+        }
+    }
+}
+
+/// Returns the checks that a subtree still has its present `state`, as far as they fit in
 /// `bytes_max`. A check needs read permission and a delete does not, so other nodes get none.
 pub(super) fn subtree_checks(
     top: NodeRef<'_>,
+    state: SubtreeState,
     may_read: &dyn Fn(NodeRef<'_>) -> bool,
     bytes_max: usize,
 ) -> Vec<(String, ExpectedStat)> {
-    let check = |node: NodeRef<'_>| {
-        let expected = ExpectedStat {
-            czxid: Some(node.czxid().into()),
-            pzxid: Some(node.pzxid().into()),
-            ..ExpectedStat::default()
-        };
-        (node.path(), expected)
-    };
     let mut bytes = 0;
-    parents(top)
+    state
+        .witnesses(top)
         .filter(|node| may_read(*node))
-        .map(check)
+        .map(|node| (node.path(), state.expected(node)))
         .take_while(|(path, _)| {
             bytes += CHECK_BYTES + path.len();
             bytes <= bytes_max

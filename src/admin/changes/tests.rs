@@ -131,3 +131,39 @@ fn a_precondition_is_checked_in_the_same_multi() {
         ("/a", 5, 7, -1)
     );
 }
+
+#[test]
+fn a_rejected_acl_is_explained_by_its_entry_and_rule() {
+    let auth = AuthConfig {
+        digest_enabled: true,
+        ..AuthConfig::default()
+    };
+    let cases = [
+        (
+            "world:anyone:r,ip:10.0.0.300:r",
+            "entry 2 (ip:10.0.0.300) is invalid: the id must be an IP",
+        ),
+        ("world:all:r", "entry 1 (world:all) is invalid: the only id"),
+        (
+            "sasl:ann:r",
+            "entry 1 (sasl:ann) is invalid: this scheme is not enabled",
+        ),
+        ("digest:ann:a:secret:r", "entry 1 (digest:ann:x) is invalid"),
+        (
+            "world:anyone:r,auth::r",
+            "entry 2 (auth) stands for the caller",
+        ),
+        ("[]", "must have 1 to"),
+    ];
+    for (acl, wanted) in cases {
+        let change = TreeWrite::of("PUT", "/api/acl", "path=/a", acl.as_bytes(), &auth);
+        let answer = change.unwrap().unwrap().answer(Err(Code::INVALID_ACL));
+        assert!(answer.body.contains(wanted), "{acl}: {}", answer.body);
+    }
+}
+
+#[test]
+fn a_rejected_path_is_explained_by_its_rule() {
+    assert!(invalid::path("/a/b\u{1f600}").contains("It contains U+1F600."));
+    assert!(invalid::path("/a.b/..").contains("A name cannot be empty"));
+}

@@ -251,7 +251,6 @@ pub(crate) fn fix_acl<'a>(
         seen.insert(at, entry);
         let before = fixed.len();
         match entry.scheme {
-            "world" if entry.id == "anyone" => fixed.push(entry),
             "auth" => {
                 fixed.extend(config.users(ids).map(|id| AclRef {
                     perms: entry.perms,
@@ -262,9 +261,7 @@ pub(crate) fn fix_acl<'a>(
                     return Err(AclError::Invalid);
                 }
             }
-            "ip" if Network::parse(entry.id).is_some() => fixed.push(entry),
-            "digest" if config.digest_enabled && is_digest_id(entry.id) => fixed.push(entry),
-            scheme if config.schemes.is_valid(scheme, entry.id) => fixed.push(entry),
+            scheme if is_valid_entry(config, scheme, entry.id) => fixed.push(entry),
             _ => return Err(AclError::Invalid),
         }
         bytes += stored_bytes(fixed[before..].iter().copied());
@@ -276,6 +273,16 @@ pub(crate) fn fix_acl<'a>(
         Err(AclError::Invalid)
     } else {
         Ok(fixed)
+    }
+}
+
+/// Returns whether a new ACL may store this entry. An `auth` entry is expanded, and never stored.
+pub fn is_valid_entry(config: &AuthConfig, scheme: &str, id: &str) -> bool {
+    match scheme {
+        "world" => id == "anyone",
+        "ip" => Network::parse(id).is_some(),
+        "digest" => config.digest_enabled && is_digest_id(id),
+        _ => config.schemes.is_valid(scheme, id),
     }
 }
 

@@ -3,6 +3,7 @@
 import json
 import threading
 import urllib.parse
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import wire
@@ -101,10 +102,49 @@ def test_a_subtree_is_deleted_only_with_the_nodes_that_were_seen(open_site):
         seen = site.get("size", path="/t")
         change()
         assert site.delete_subtree("/t", seen) == 409
-    # Data below the node does not count, or a subtree with heartbeats could never be deleted.
+    # Data does not count for this fingerprint.
     seen = site.get("size", path="/t")
     client.set("/t/b", b"beat")
     assert site.delete_subtree("/t", seen) == 200
+
+
+def test_a_subtree_is_deleted_only_with_the_contents_that_were_seen(open_site):
+    site = open_site()
+    client = site.client
+    client.create("/t/a/leaf", makepath=True)
+
+    def delete(seen):
+        return site.write("DELETE", "node", path="/t", below="true", content_fingerprint=seen["content_fingerprint"])[0]
+
+    for path in ("/t", "/t/a", "/t/a/leaf"):
+        for change, value in ((client.set, b"new"), (client.set_acls, [OPEN])):
+            seen = site.get("size", path="/t", contents="true")
+            change(path, value)
+            assert delete(seen) == 409, (path, value)
+    assert site.write("DELETE", "node", path="/t/a/leaf", aversion=0)[0] == 409
+    assert delete(site.get("size", path="/t", contents="true")) == 200
+
+
+@pytest.mark.parametrize("change", ["set", "delete"])
+def test_a_delete_that_races_with_a_change_of_contents_is_a_conflict(open_site, change):
+    site = open_site()
+    client = site.client
+    for number in range(24):
+        top = f"/race{number}"
+        client.create(f"{top}/leaf", makepath=True)
+        query = {"path": top, "below": "true", "content_fingerprint": site.get("size", path=top, contents="true")["content_fingerprint"]}
+        with ThreadPoolExecutor() as pool:
+            deletion = pool.submit(site.write, "DELETE", "node", **query)
+            # The writes before the change move it through the steps of the delete.
+            for _ in range(number % 8):
+                client.set("/", b"")
+            write = client.transaction()
+            if change == "set":
+                write.set_data(f"{top}/leaf", b"new")
+            else:
+                write.delete(f"{top}/leaf")
+            is_changed = not isinstance(write.commit()[0], NoNodeError)
+        assert (deletion.result()[0], bool(client.exists(top))) == (409 if is_changed else 200, is_changed)
 
 
 def test_a_delete_that_races_with_replacements_removes_no_unseen_node(open_site):

@@ -6,7 +6,7 @@ use super::guard::Call;
 use super::{Outcome, unblock};
 use crate::control::CoreMessage;
 use falconer_admin::api::{self, MergedResponse, NodeWatchers, TreeLookup};
-use falconer_admin::changes::fingerprint;
+use falconer_admin::changes::SubtreeState;
 use falconer_admin::fourletter::{WATCHERS, path_argument};
 use falconer_admin::web::{self, HttpResponse};
 use falconer_core::acl::identities::Identities;
@@ -99,12 +99,20 @@ pub(super) async fn search(call: Call) -> Outcome {
 
 pub(super) async fn size(call: Call) -> Outcome {
     let path = call.parameter("path");
+    // Unlike the rest, this fingerprint has to visit every node.
+    let wants_contents = call.parameter("contents") == "true";
     let size = traverse(&call, move |view, may_read| match view.find(&path) {
-        Some(node) if may_read(node) => Ok(json!({
-            "nodes_below": node.descendants(),
-            "bytes_below": node.bytes_below(),
-            "fingerprint": fingerprint(node),
-        })),
+        Some(node) if may_read(node) => {
+            let mut size = json!({
+                "nodes_below": node.descendants(),
+                "bytes_below": node.bytes_below(),
+                "fingerprint": SubtreeState::Nodes.fingerprint(node),
+            });
+            if wants_contents {
+                size["content_fingerprint"] = SubtreeState::Contents.fingerprint(node).into();
+            }
+            Ok(size)
+        }
         Some(_) => Err(HttpResponse::refusal(
             403,
             &format!("The ACL of {path} does not allow you to read it."),
