@@ -95,12 +95,13 @@ impl TopEntry {
         sum
     }
 
-    /// Averages the rates over `ticks` ticks.
-    fn averaged_over(&self, ticks: f64) -> TopEntry {
+    /// Turns rates over `own_ms` into those of the same load over `span_ms`.
+    fn spread(&self, own_ms: u64, span_ms: u64) -> TopEntry {
+        let share = own_ms as f64 / span_ms as f64;
         TopEntry {
-            requests_per_s: self.requests_per_s / ticks,
-            bytes_per_s: self.bytes_per_s / ticks,
-            cpu_percent: self.cpu_percent / ticks,
+            requests_per_s: self.requests_per_s * share,
+            bytes_per_s: self.bytes_per_s * share,
+            cpu_percent: self.cpu_percent * share,
             ..self.clone()
         }
     }
@@ -248,6 +249,8 @@ pub struct Slow {
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LoadReport {
+    /// The time that the rates cover: a minute, or less after a start. 0 if it is unknown.
+    pub span_ms: u64,
     pub addresses: Vec<TopEntry>,
     pub identities: Vec<TopEntry>,
     pub prefixes: Vec<TopEntry>,
@@ -259,8 +262,15 @@ pub struct LoadReport {
 
 impl LoadReport {
     /// Adds another server's entries.
-    pub fn merge(&mut self, other: LoadReport) {
+    pub fn merge(&mut self, mut other: LoadReport) {
+        // A server that has restarted covers less time. Its rates would outrank the others', and
+        // count a client again that has moved to it.
+        let span_ms = self.span_ms.max(other.span_ms);
+        self.extend_to(span_ms);
+        other.extend_to(span_ms);
+
         let LoadReport {
+            span_ms: _,
             addresses,
             identities,
             prefixes,
@@ -276,6 +286,23 @@ impl LoadReport {
         merge(&mut self.sessions, sessions);
         self.slowest = slowest_of(self.slowest.drain(..).chain(slowest));
         self.threads.extend(threads);
+    }
+
+    fn extend_to(&mut self, span_ms: u64) {
+        let own_ms = std::mem::replace(&mut self.span_ms, span_ms);
+        if own_ms == 0 {
+            return;
+        }
+        let groups = [
+            &mut self.addresses,
+            &mut self.identities,
+            &mut self.prefixes,
+            &mut self.operations,
+            &mut self.sessions,
+        ];
+        for entry in groups.into_iter().flatten() {
+            *entry = entry.spread(own_ms, span_ms);
+        }
     }
 }
 
@@ -301,6 +328,8 @@ fn merge(into: &mut Vec<TopEntry>, from: Vec<TopEntry>) {
 
 struct TopTick {
     at_ms: u64,
+    /// The time since the previous tick, which is longer than [`TICK_MS`] after a stall.
+    span_ms: u64,
     groups: TopGroups,
     slowest: Vec<Slow>,
 }
@@ -331,8 +360,10 @@ impl TopTracker {
     ) {
         let groups = grouped(samples.inspect(|one| self.count_namespace(one)));
         let groups = groups.map(|group| heaviest(group.into_iter(), KEPT));
+        let since_ms = self.ticks.back().map_or(0, |last| at_ms - last.at_ms);
         self.ticks.push_back(TopTick {
             at_ms,
+            span_ms: since_ms.max(TICK_MS),
             groups,
             slowest,
         });
@@ -378,14 +409,14 @@ impl TopTracker {
     /// Returns the averages over the last minute, combined with the current `watches`. The report
     /// has no threads.
     pub fn top(&self, watches: impl Iterator<Item = LoadSample>) -> LoadReport {
-        let ticks = self.ticks.len().max(1) as f64;
+        let span_ms = self.ticks.iter().map(|tick| tick.span_ms).sum();
         let mut groups = grouped(watches);
         for (number, group) in groups.iter_mut().enumerate() {
             let sampled = self
                 .ticks
                 .iter()
                 .flat_map(|tick| &tick.groups[number])
-                .map(|entry| entry.averaged_over(ticks));
+                .map(|entry| entry.spread(TICK_MS, span_ms));
             *group = heaviest(group.drain(..).chain(sampled), KEPT);
         }
 
@@ -407,6 +438,7 @@ impl TopTracker {
                 .flat_map(|tick| tick.slowest.iter().cloned()),
         );
         LoadReport {
+            span_ms,
             addresses,
             identities,
             prefixes,
@@ -534,6 +566,38 @@ mod tests {
         );
         top.merge(top.clone());
         assert!(names(&top.prefixes, 3).contains(&("/w", 280.0)) && top.addresses.len() == 12);
+    }
+
+    #[test]
+    fn the_rates_of_a_restarted_server_cover_the_same_time_as_the_others() {
+        let report = |ticks: u64, address: &str, per_s: f64| {
+            let mut tracker = TopTracker::default();
+            for tick in 1..=ticks {
+                let samples = [sample("/a", address, per_s * TICK_S)];
+                tracker.tick(tick * TICK_MS, samples.into_iter(), Vec::new());
+            }
+            tracker.top(std::iter::empty())
+        };
+        let restarted = report(3, "new", 80.0);
+        let old = report(40, "old", 20.0);
+        for parts in [[&restarted, &old], [&old, &restarted]] {
+            let mut all = LoadReport::default();
+            for part in parts {
+                all.merge(part.clone());
+            }
+            let rates = names(&all.addresses, 0);
+            let rates = Vec::from_iter(rates.iter().map(|(name, rate)| (*name, rate.round())));
+            assert_eq!(rates, [("old", 20.0), ("new", 8.0)]);
+        }
+    }
+
+    #[test]
+    fn a_late_tick_does_not_raise_the_rates() {
+        let mut tracker = TopTracker::default();
+        tracker.tick(2000, [sample("/a", "a", 20.0)].into_iter(), Vec::new());
+        tracker.tick(8000, [sample("/a", "a", 60.0)].into_iter(), Vec::new());
+        let top = tracker.top(std::iter::empty());
+        assert_eq!(names(&top.addresses, 0), [("a", 10.0)]);
     }
 
     #[test]
