@@ -56,12 +56,14 @@ impl StatsHistory {
     /// Records the current stats and drops expired entries.
     pub fn record(&mut self, stats: &ServerStats) {
         let now = HistorySample::of(stats.uptime_ms, &stats.totals);
+        // Probes and four-letter commands are no clients, and they pile up while a server stalls.
+        let sessionless = stats.lists.sessionless.len() as u64;
         if let Some(last) = self.samples.back() {
             self.points.push_back(HistoryPoint {
                 at_ms: stats.now_ms,
                 recent: LatencyWindow::between(last, &now).recent(),
                 sessions: stats.session_count + stats.local_session_count,
-                connections: stats.connection_count,
+                connections: stats.connection_count.saturating_sub(sessionless),
                 outstanding: stats.outstanding,
             });
         }

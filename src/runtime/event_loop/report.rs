@@ -27,7 +27,7 @@ pub(super) fn of(
         digest: state.digest(),
         ..StatsListings::default()
     };
-    if word == *b"dump" {
+    if word == *b"dump" || word == TAKE {
         lists.sessionless = sessionless(shard, now);
     }
     CoreReport {
