@@ -4,7 +4,8 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use falconer_tree::path;
 use falconer_wire::acl_text;
-use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
+use falconer_wire::request::OPEN_ACL;
+use falconer_wire::txn::{ArchivedAclRef, ArchivedChange, ArchivedOp, ArchivedTxn};
 use serde::Serialize;
 use std::collections::{HashMap, VecDeque};
 
@@ -30,9 +31,9 @@ pub struct NodeHistory {
     /// The node was created in ZooKeeper, whose log does not say how a session ended.
     #[serde(skip)]
     is_imported: bool,
-    /// True while the node is known not to exist.
+    /// Whether the node exists. `None` until the log shows it.
     #[serde(skip)]
-    is_deleted: bool,
+    exists: Option<bool>,
 }
 
 #[derive(Default, Serialize)]
@@ -41,6 +42,9 @@ struct NodeChange {
     /// How the session ended, for `session_ended`.
     #[serde(skip_serializing_if = "Option::is_none")]
     cause: Option<&'static str>,
+    /// For `delete_ancestor`: the log does not show whether the node existed then.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_uncertain: bool,
     zxid: String,
     time_ms: i64,
     session: String,
@@ -103,7 +107,7 @@ impl NodeHistory {
                 self.clients.remove(&session);
             }
             ArchivedOp::Replace => {
-                self.is_deleted = false;
+                self.exists = None;
                 self.record(txn, NodeChange::new("restore", None));
             }
             ArchivedOp::Members { text } if self.path == path::CONFIG => {
@@ -116,43 +120,29 @@ impl NodeHistory {
     fn scan_change(&mut self, txn: &ArchivedTxn<'_>, change: &ArchivedChange<'_>) {
         match change {
             ArchivedChange::Create {
-                path, data, owner, ..
+                path,
+                data,
+                acl,
+                owner,
+                ..
             } if **path == *self.path => {
                 self.owner = Some(owner.to_native());
                 self.is_imported = !txn.has_client();
-                self.is_deleted = false;
-                self.record(
-                    txn,
-                    NodeChange::new("create", data.as_ref().map(|data| &**data)),
-                );
+                let change = NodeChange {
+                    acl: Some(acl_entries(acl.as_deref())),
+                    ..NodeChange::new("create", data.as_deref())
+                };
+                self.record_write(txn, change);
             }
             ArchivedChange::SetData { path, data, .. } if **path == *self.path => {
-                self.record(
-                    txn,
-                    NodeChange::new("set_data", data.as_ref().map(|data| &**data)),
-                );
+                self.record_write(txn, NodeChange::new("set_data", data.as_deref()));
             }
             ArchivedChange::SetAcl { path, acl, .. } if **path == *self.path => {
-                let acl = acl
-                    .as_ref()
-                    .map_or(vec!["world:anyone:cdrwa".into()], |acl| {
-                        acl.iter()
-                            .map(|entry| {
-                                acl_text::entry_text(
-                                    entry.perms.to_native(),
-                                    &entry.scheme,
-                                    &entry.id,
-                                )
-                            })
-                            .collect()
-                    });
-                self.record(
-                    txn,
-                    NodeChange {
-                        acl: Some(acl),
-                        ..NodeChange::new("set_acl", None)
-                    },
-                );
+                let change = NodeChange {
+                    acl: Some(acl_entries(acl.as_deref())),
+                    ..NodeChange::new("set_acl", None)
+                };
+                self.record_write(txn, change);
             }
             ArchivedChange::Delete { path, .. } | ArchivedChange::DeleteTree { path, .. }
                 if **path == *self.path =>
@@ -160,17 +150,31 @@ impl NodeHistory {
                 self.record_deletion(txn, "delete");
             }
             ArchivedChange::DeleteTree { path: ancestor, .. }
-                if !self.is_deleted && path::is_within(&self.path, ancestor) =>
+                if self.exists != Some(false) && path::is_within(&self.path, ancestor) =>
             {
+                let is_uncertain = self.exists.is_none();
                 self.record_deletion(txn, "delete_ancestor");
+                self.changes[0].is_uncertain = is_uncertain;
+            }
+            // A node has no descendants when it is created, or deleted on its own.
+            ArchivedChange::Create { path: ancestor, .. }
+            | ArchivedChange::Delete { path: ancestor, .. }
+                if path::is_within(&self.path, ancestor) =>
+            {
+                self.exists = Some(false);
             }
             _ => {}
         }
     }
 
+    fn record_write(&mut self, txn: &ArchivedTxn<'_>, change: NodeChange) {
+        self.exists = Some(true);
+        self.record(txn, change);
+    }
+
     fn record_deletion(&mut self, txn: &ArchivedTxn<'_>, change: &'static str) {
         self.owner = None;
-        self.is_deleted = true;
+        self.exists = Some(false);
         self.record(txn, NodeChange::new(change, None));
     }
 
@@ -190,4 +194,14 @@ impl NodeHistory {
         });
         self.changes.truncate(CHANGES_MAX);
     }
+}
+
+/// Formats the ACL of a transaction, in which `None` stands for the open ACL.
+fn acl_entries(acl: Option<&[ArchivedAclRef<'_>]>) -> Vec<String> {
+    let Some(acl) = acl else {
+        return acl_text::text(&OPEN_ACL);
+    };
+    acl.iter()
+        .map(|entry| acl_text::entry_text(entry.perms.to_native(), &entry.scheme, &entry.id))
+        .collect()
 }

@@ -106,3 +106,16 @@ def test_a_nodes_kind_and_history(make_server):
     assert values == [(b"one", 3), (b"\xfftwo", 4), (None, 100_000)]
     assert (changes[0]["user"], changes[0]["address"], changes[0]["session"]) == ("digest:ann", "127.0.0.1", session_id(client))
     assert request(server, "GET", "/api/node/history?path=a", operator).status == 400
+    assert (changes[0]["acl"], "is_uncertain" in changes[-1]) == (["world:anyone:cdrwa"], False)
+    assert get_json(server, "/api/node/history?path=/a/never", operator)["changes"] == []
+
+
+def test_history_does_not_claim_a_node_that_the_log_does_not_show(make_server):
+    server = wait_until_ready(make_server(with_admin_port()).start())
+    operator = token(server)
+    assert request(server, "POST", "/api/node?path=/a", operator, b"").status == 201
+    snapshot = request(server, "GET", "/commands/snapshot", operator).body
+    assert request(server, "POST", "/commands/restore", operator, snapshot).status == 200
+    assert request(server, "DELETE", "/api/node?path=/a&below=true", operator).status == 200
+    latest = get_json(server, "/api/node/history?path=/a/n", operator)["changes"][0]
+    assert (latest["change"], latest["is_uncertain"]) == ("delete_ancestor", True)
