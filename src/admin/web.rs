@@ -13,7 +13,11 @@ use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
 use percent_encoding::percent_decode_str;
 use serde_json::json;
+use std::path::Path;
 
+/// Name of the token file in the data directory. It is rewritten at each start and readable only by
+/// its owner.
+pub const TOKEN_FILE: &str = "token";
 /// The liveness check fails once a core's event loop has been stalled for this long.
 const STALL_TIMEOUT_MS: u64 = 30_000;
 /// Maximum number of paths in a search result.
@@ -63,7 +67,7 @@ pub struct ConsoleAsset {
 }
 
 macro_rules! asset {
-    ($path:literal, $file:literal, $content_type:literal) => {
+    ($path:expr, $file:literal, $content_type:literal) => {
         ConsoleAsset {
             path: $path,
             content_type: concat!($content_type, "; charset=utf-8"),
@@ -72,41 +76,49 @@ macro_rules! asset {
     };
 }
 
-pub static CONSOLE: [ConsoleAsset; 26] = [
+macro_rules! script {
+    ($file:literal) => {
+        asset!(concat!("/console/", $file), $file, "text/javascript")
+    };
+}
+
+pub static CONSOLE: &[ConsoleAsset] = &[
     asset!("/", "index.html", "text/html"),
     asset!("/console/falcon.svg", "falcon.svg", "image/svg+xml"),
     asset!("/console/style.css", "style.css", "text/css"),
-    asset!("/console/acl-editor.js", "acl-editor.js", "text/javascript"),
-    asset!("/console/app.js", "app.js", "text/javascript"),
-    asset!("/console/backup.js", "backup.js", "text/javascript"),
-    asset!("/console/changes.js", "changes.js", "text/javascript"),
-    asset!("/console/charts.js", "charts.js", "text/javascript"),
-    asset!("/console/children.js", "children.js", "text/javascript"),
-    asset!("/console/conflict.js", "conflict.js", "text/javascript"),
-    asset!("/console/dialog.js", "dialog.js", "text/javascript"),
-    asset!(
-        "/console/disconnected.js",
-        "disconnected.js",
-        "text/javascript"
-    ),
-    asset!("/console/history.js", "history.js", "text/javascript"),
-    asset!("/console/identity.js", "identity.js", "text/javascript"),
-    asset!("/console/members.js", "members.js", "text/javascript"),
-    asset!("/console/node.js", "node.js", "text/javascript"),
-    asset!("/console/node-feed.js", "node-feed.js", "text/javascript"),
-    asset!(
-        "/console/node-history.js",
-        "node-history.js",
-        "text/javascript"
-    ),
-    asset!("/console/outage.js", "outage.js", "text/javascript"),
-    asset!("/console/overview.js", "overview.js", "text/javascript"),
-    asset!("/console/patch.js", "patch.js", "text/javascript"),
-    asset!("/console/search.js", "search.js", "text/javascript"),
-    asset!("/console/sessions.js", "sessions.js", "text/javascript"),
-    asset!("/console/text.js", "text.js", "text/javascript"),
-    asset!("/console/top.js", "top.js", "text/javascript"),
-    asset!("/console/tree.js", "tree.js", "text/javascript"),
+    script!("acl-editor.js"),
+    script!("api.js"),
+    script!("app.js"),
+    script!("backup.js"),
+    script!("changes.js"),
+    script!("charts.js"),
+    script!("children.js"),
+    script!("conflict.js"),
+    script!("credentials.js"),
+    script!("delete.js"),
+    script!("dialog.js"),
+    script!("disconnected.js"),
+    script!("dom.js"),
+    script!("download.js"),
+    script!("format.js"),
+    script!("frame.js"),
+    script!("history.js"),
+    script!("identity.js"),
+    script!("members.js"),
+    script!("node-feed.js"),
+    script!("node-history.js"),
+    script!("node.js"),
+    script!("notice.js"),
+    script!("outage.js"),
+    script!("overview.js"),
+    script!("patch.js"),
+    script!("repeats.js"),
+    script!("search.js"),
+    script!("sessions.js"),
+    script!("text.js"),
+    script!("top.js"),
+    script!("tree.js"),
+    script!("upload.js"),
 ];
 
 impl Page {
@@ -172,6 +184,8 @@ impl Page {
             Page::Status => {
                 let mut status = json!(ServerStatus::of(stats, false));
                 status["command_url"] = commands.into();
+                status["host"] = stats.host.name.as_str().into();
+                status["token_file"] = token_file(&stats.settings.data_dir).into();
                 HttpResponse::json(status.to_string())
             }
             Page::Ready => match stats.not_ready_reason() {
@@ -194,6 +208,13 @@ impl Page {
             Page::Failed(name, why) => HttpResponse::json(commands::failed(name, why)),
         }
     }
+}
+
+/// Returns where to find the token, for a reader who is in another working directory.
+fn token_file(data_dir: &str) -> String {
+    let file = Path::new(data_dir).join(TOKEN_FILE);
+    let absolute = std::path::absolute(&file).unwrap_or(file);
+    absolute.display().to_string()
 }
 
 pub fn not_found() -> HttpResponse {
@@ -369,7 +390,7 @@ mod tests {
 
     #[test]
     fn the_console_loads_only_embedded_files() {
-        for asset in &CONSOLE {
+        for asset in CONSOLE {
             for part in asset
                 .body
                 .split(['"', '\''])
@@ -390,6 +411,23 @@ mod tests {
                 "{} loads an external resource",
                 asset.path
             );
+        }
+    }
+
+    #[test]
+    fn the_modules_of_the_console_have_no_import_cycle() {
+        let imports = |one: &ConsoleAsset, other: &ConsoleAsset| {
+            let file = other.path.trim_start_matches("/console/");
+            one.body.contains(&format!("from \"./{file}\""))
+        };
+        let mut left = Vec::from_iter(CONSOLE);
+        while !left.is_empty() {
+            let is_leaf = |one: &&ConsoleAsset| !left.iter().any(|other| imports(one, other));
+            let Some(leaf) = left.iter().position(is_leaf) else {
+                let paths = Vec::from_iter(left.iter().map(|asset| asset.path));
+                panic!("an import cycle among {paths:?}");
+            };
+            left.remove(leaf);
         }
     }
 

@@ -1,6 +1,7 @@
 // The fields that edit an ACL. A digest entry takes a password or a hash, and the user says which: the text alone cannot tell.
 
-import { Refusal, h } from "./app.js";
+import { Refusal } from "./api.js";
+import { h } from "./dom.js";
 import { PERMISSIONS } from "./node.js";
 
 const SCHEMES = ["world", "digest", "ip", "x509", "sasl", "auth"];
@@ -97,7 +98,13 @@ export function aclEditor(acl) {
 
   function read() {
     if (!rows.childElementCount) throw new Refusal("An ACL needs at least one entry.");
-    return [...rows.children].map((row) => row.read());
+    return [...rows.children].map((row, index) => {
+      try {
+        return row.read();
+      } catch (error) {
+        throw new Refusal(`ACL entry ${index + 1} is invalid. ${error.message}`);
+      }
+    });
   }
 
   rows.append(...acl.map((entry) => entryRow(entry, removeEntry)));

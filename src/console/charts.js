@@ -1,6 +1,7 @@
 // Lines over the last quarter of an hour, as SVG. All charts share one cursor: what happened at one time stands together.
 
-import { clock, h } from "./app.js";
+import { h } from "./dom.js";
+import { clock } from "./format.js";
 
 const WIDTH = 600;
 const HEIGHT = 132;

@@ -1,12 +1,15 @@
 // The list of a node's children. Every update fetches the part that is shown again, so the list never mixes old and new names.
 
-import { Refusal, ask, explain, h, question, renew } from "./app.js";
-import { below, link, nameLabel } from "./node.js";
+import { Refusal, ask, explain, question } from "./api.js";
+import { h, renew } from "./dom.js";
+import { below, link, nameLabel, parentOf } from "./node.js";
 
 const PAGE = 500;
 /** The server sorts by name, so ordering by sequence number needs all names. */
 const REORDERED_MAX = 5000;
 const SEQUENCE_DIGITS = 10;
+/** The names that the lock recipes of ZooKeeper, Curator, kazoo and `falconer lock` give their contenders. */
+const CONTENDER = /(?:(?:^|-)lock-|__(?:r?lock|READ|WRIT)__)\d{10}$/;
 
 /** The server returns the names after a text. This text comes just before `name`. */
 const before = (name) => name && `${name.slice(0, -1)}${String.fromCharCode(name.charCodeAt(name.length - 1) - 1)}\u{ffff}`;
@@ -15,6 +18,12 @@ const before = (name) => name && `${name.slice(0, -1)}${String.fromCharCode(name
 function sequenceOf(name, cversion) {
   const digits = name.slice(-SEQUENCE_DIGITS);
   return /^\d{10}$/.test(digits) && Number(digits) < cversion >>> 0 ? Number(digits) : -1;
+}
+
+/** Returns the name to mark among all sequential children, and its label. The lowest contender holds a lock. */
+function lowest(sequential) {
+  const holder = sequential.find((name) => CONTENDER.test(name));
+  return holder ? { name: holder, label: "holder", title: "Holds the lock: no contender has a lower sequence number" } : { name: sequential[0], label: "lowest", title: "Has the lowest sequence number" };
 }
 
 /** Fetches at least `length` names from `start` on. Returns `previous` if that is still current. */
@@ -35,10 +44,11 @@ async function fetchNames(range, previous) {
   }
   if (isBySequence) names.sort((a, b) => sequence(a) - sequence(b));
 
+  const sequential = names.filter((name) => sequence(name) >= 0);
   // With a single prefix, both orders are the same.
-  const prefixes = new Set(names.filter((name) => sequence(name) >= 0).map((name) => name.slice(0, -SEQUENCE_DIGITS)));
+  const prefixes = new Set(sequential.map((name) => name.slice(0, -SEQUENCE_DIGITS)));
   const order = isBySequence ? "Lowest sequence number first" : "Sorted by name, not by sequence number";
-  return { key, names, more, note: prefixes.size > 1 ? order : null };
+  return { key, names, more, note: prefixes.size > 1 ? order : null, mark: isBySequence ? lowest(sequential) : null };
 }
 
 export function childList() {
@@ -65,9 +75,10 @@ export function childList() {
     const hasMore = fetched.more || names.length < fetched.names.length;
     // The list is one stop for the Tab key. The arrow keys move within it.
     const tabStop = names.includes(selected) ? selected : names[0];
+    const { mark } = fetched;
     const item = (name) => h("a", {
       id: `child-${name}`, href: link(below(range.parent, name)), title: name, tabindex: name === tabStop ? 0 : -1, "aria-current": name === selected ? "true" : null,
-    }, nameLabel(name));
+    }, nameLabel(name), name === mark?.name ? h("b.pill.live", { title: mark.title }, mark.label) : null);
     const empty = range.start ? "No children at or after this name" : "No children";
     renew(list,
       fetched.note && h("p.quiet.order", {}, fetched.note),
@@ -80,6 +91,11 @@ export function childList() {
     [fetched, drawn] = [null, ""];
     from.hidden = true;
     renew(list, h("p.quiet", {}, text));
+  }
+
+  function clear(text) {
+    [range, selected] = [{ ...range, parent: null }, null];
+    showMessage(text);
   }
 
   async function update() {
@@ -148,9 +164,10 @@ export function childList() {
       selected = child;
       return update();
     },
-    clear() {
-      [range, selected] = [{ ...range, parent: null }, null];
-      showMessage("Nothing to show");
+    /** Keeps the list while the node at `path` loads only if it is in the list or the list's parent, which keeps the focus too. */
+    expect(path) {
+      if (range.parent !== path && range.parent !== parentOf(path)) clear("Loading …");
     },
+    clear: () => clear("Nothing to show"),
   };
 }

@@ -1,6 +1,6 @@
 // What all servers did in the last quarter of an hour, as if they were one. Points are kept, so that each question brings new ones alone.
 
-import { ask, question } from "./app.js";
+import { ask, question } from "./api.js";
 import { SPAN_MS } from "./charts.js";
 
 const STEP_MS = 2000;
@@ -26,7 +26,15 @@ function together(servers) {
     const last = servers.map((points) => points.findLast((point) => point.at_ms <= at_ms)).filter((point) => point?.at_ms > at_ms - SILENT_MS);
     found.push(one(at_ms, last, last.length < servers.length));
   }
-  return found;
+  return withoutStartup(found, Math.min(...servers.map((points) => points[0]?.at_ms ?? end)));
+}
+
+/** Omits the time before the ensemble's first point, at `beginMs`, and while its servers started. Nothing is missing there. */
+function withoutStartup(points, beginMs) {
+  const hasFormed = points.some((point) => !point.isPartial);
+  const isStartup = (point) => point.isPartial && (point.at_ms < beginMs + SILENT_MS || (hasFormed && !point.sessions));
+  const first = points.findIndex((point) => !isStartup(point));
+  return first < 0 ? [] : points.slice(first);
 }
 
 /** A function that asks, and gives the points of all servers as one. */

@@ -1,6 +1,8 @@
 // The members page: every server of the membership with its configured role and its current state.
 
-import { ask, count, h, renew, span } from "./app.js";
+import { ask } from "./api.js";
+import { h, renew } from "./dom.js";
+import { count, span } from "./format.js";
 
 const UNKNOWN = "unknown";
 const COLUMNS = ["Server", "State", "Role", "Peer address", "Client address", "Zxid", "Replication lag", "Uptime", "Version"];

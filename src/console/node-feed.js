@@ -1,9 +1,10 @@
 // The changes of a node and its descendants as they happen, from the change feed. It uses fetch, because EventSource cannot send credentials.
 // The feed resumes only from the id of an event: a server limits how far back a bare zxid reaches.
 
-import { Refusal, call, h, question } from "./app.js";
-import { changedValue } from "./node-history.js";
+import { Refusal, call, question } from "./api.js";
+import { h } from "./dom.js";
 import { link, parentOf } from "./node.js";
+import { changedValue } from "./node-history.js";
 
 const SHOWN = 50;
 /** Longer data is shown only by its size. */

@@ -1,7 +1,10 @@
 // A node's changes, from the log that the server retains. They are loaded on request, because the server scans its whole log.
 
-import { ask, bytes, count, explain, h, question } from "./app.js";
-import { isSignedIn, signIn } from "./identity.js";
+import { ask, explain, question } from "./api.js";
+import { isSignedIn } from "./credentials.js";
+import { h } from "./dom.js";
+import { bytes, count } from "./format.js";
+import { signIn } from "./identity.js";
 import { dataOf, hex, textOf } from "./node.js";
 
 const TIMEOUT_MS = 10 * 60 * 1000;
@@ -19,7 +22,6 @@ const LABELS = {
 };
 
 export function changedValue(change) {
-  if (change.acl) return h("pre", {}, change.acl.join("\n"));
   if (change.data_length === null) return null;
   if (change.data === null) return h("p.quiet", {}, `${bytes(change.data_length)}, too large to show here`);
   const data = dataOf(change);
@@ -31,7 +33,9 @@ function entry(change) {
   const client = [user || null, address ? `from ${address}` : null, `session ${session}`].filter(Boolean).join(" ");
   const role = change.change === "session_ended" ? "owned by " : "";
   const details = `${new Date(time_ms).toLocaleString()}, zxid ${zxid}, ${session === "0x0" ? "by the server" : role + client}`;
-  return h("li", {}, h("b", {}, LABELS[change.cause ?? change.change]), " ", h("small.quiet", {}, details), changedValue(change));
+  const doubt = change.is_uncertain ? h("p.quiet", {}, "The log does not show whether this node existed then.") : null;
+  const acl = change.acl ? h("pre", {}, change.acl.map((one) => `ACL ${one}`).join("\n")) : null;
+  return h("li", {}, h("b", {}, LABELS[change.cause ?? change.change]), " ", h("small.quiet", {}, details), doubt, changedValue(change), acl);
 }
 
 function list({ changes, total, since_ms }) {

@@ -1,6 +1,8 @@
 // One node in words: its data as text, JSON or bytes, what Stat and the access control list mean, who watches it.
 
-import { ask, bytes, clock, count, explain, h, missing, question, renew } from "./app.js";
+import { ask, explain, question } from "./api.js";
+import { h, renew } from "./dom.js";
+import { bytes, clock, count, missing } from "./format.js";
 import { indentJson } from "./text.js";
 
 export const PERMISSIONS = [

@@ -1,6 +1,8 @@
 // The headline for a server that does not answer. It links to the other servers' consoles, whose addresses are collected beforehand.
 
-import { ask, call, clock, h, renew } from "./app.js";
+import { ask, serverStatus } from "./api.js";
+import { h, renew } from "./dom.js";
+import { clock } from "./format.js";
 
 const DISCOVERY_INTERVAL_MS = 60_000;
 
@@ -29,7 +31,7 @@ export async function discoverConsoles() {
   if (Date.now() - discoveredMs < DISCOVERY_INTERVAL_MS) return;
   discoveredMs = Date.now();
   try {
-    const [own, ensemble] = await Promise.all([call("statusz").then((response) => response.json()), ask("ensemble")]);
+    const [own, ensemble] = await Promise.all([serverStatus(), ask("ensemble")]);
     ownId = own.id;
     rememberConsoles(ensemble);
   } catch {

@@ -1,8 +1,10 @@
 // How the ensemble is: one sentence, what is wrong, each server, and the last quarter of an hour.
 
-import { ask, bytes, count, h, measured, meter, missing, renew, span, time } from "./app.js";
+import { ask } from "./api.js";
 import { backup } from "./backup.js";
 import { chart } from "./charts.js";
+import { h, meter, renew } from "./dom.js";
+import { bytes, count, measured, missing, span, time } from "./format.js";
 import { history } from "./history.js";
 import { lag, learnerOf, statePill } from "./members.js";
 import { rememberConsoles } from "./outage.js";
@@ -84,7 +86,7 @@ export function overview() {
       renew(cards, ensemble.servers.map((seen) => server(seen, ensemble.servers)));
       charts.forEach((one) => one.draw(line.points));
       partial.hidden = !line.silent.length && !line.points.some((point) => point.isPartial);
-      const shading = "Shading marks the times for which a server has no figures, because it was down or has restarted since.";
+      const shading = "Shading marks the times for which a server has no figures, because it was not running then or has restarted since.";
       partial.textContent = `The charts are incomplete. ${shading} ${missing(line)}`;
     },
   };

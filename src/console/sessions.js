@@ -1,8 +1,11 @@
 // Who is connected, to whichever server: one line for each session, the busiest first, and what a filter leaves. A line opens to show
 // the nodes that go with the session.
 
-import { ask, count, h, missing, question, refresh as refreshPage, renew, span } from "./app.js";
+import { ask, question } from "./api.js";
 import { disconnectedSection, endButton, ephemeralList } from "./disconnected.js";
+import { h, renew } from "./dom.js";
+import { count, missing, span } from "./format.js";
+import { refresh as refreshPage } from "./frame.js";
 
 const SHOWN = 300;
 /** Keys that are typed within this time share one request. */
@@ -11,6 +14,7 @@ const COLUMNS = [
   ["Session", (s) => s.id, false],
   ["Address", (s) => s.address, false],
   ["Server", (s) => s.server, true, (id) => id || "–"],
+  ["Identity", (s) => s.identity ?? "–", false],
   ["Connected for", (s) => s.connected_ms, true, span],
   ["Timeout", (s) => s.timeout_ms, true, span],
   ["Requests", (s) => s.requests, true, count],
@@ -19,20 +23,27 @@ const COLUMNS = [
   ["Max latency", (s) => s.latency_ms_max, true, (ms) => `${count(ms)} ms`],
 ];
 
-function nodes(session) {
+/** Returns the names by which other pages link to a session. */
+const linkNames = ({ id, identity, address }) => [id, identity, address?.replace(/^\[|\]?:\d+$/g, "")];
+
+function nodes(session, onEnded) {
   const owned = session.ephemerals ? ephemeralList(session) : h("p.quiet", {}, "This session owns no ephemeral nodes.");
-  return h("tr.more", { id: `more-${session.id}` }, h("td", { colspan: COLUMNS.length }, owned, endButton(session)));
+  return h("tr.more", { id: `more-${session.id}` }, h("td", { colspan: COLUMNS.length }, owned, endButton(session, onEnded)));
 }
+
+export const sessionsLink = (filter) => `#/sessions/${encodeURIComponent(filter)}`;
 
 export function sessions() {
   let answer = null;
   /** The filter that `answer` is for. The server lists only a few nodes of each session, those that match first. */
   let answeredFilter = "";
   let filterTimer = 0;
+  /** Whether the filter comes from a link, and was not typed. */
+  let isLinked = false;
   let order = COLUMNS.findIndex(([name]) => name === "Requests");
   const open = new Set();
   const title = h("h1", {}, "Sessions");
-  const filter = h("input.field", { type: "search", placeholder: "Address, session or ephemeral node", "aria-label": "Filter", input: onFilter });
+  const filter = h("input.field", { type: "search", placeholder: "Address, identity, session or ephemeral node", "aria-label": "Filter", input: onFilter });
   const heads = COLUMNS.map(([name, , isNumber], index) => h(`th${isNumber ? ".number" : ""}`, { scope: "col" },
     h("button", { type: "button", click: () => { order = index; draw(); } }, name)));
   const rows = h("tbody");
@@ -49,10 +60,18 @@ export function sessions() {
     const cell = ([name, read, isNumber, show], index) => (index
       ? h(`td${isNumber ? ".number" : ".mono"}`, { "data-name": name }, show ? show(read(session)) : read(session))
       : h("td.mono", {}, h("button.toggle", { type: "button", id: session.id, "aria-expanded": String(isOpen), click: toggle }, session.id)));
-    return [h("tr", { id: `row-${session.id}` }, COLUMNS.map(cell)), isOpen ? nodes(session) : null];
+    return [h("tr", { id: `row-${session.id}` }, COLUMNS.map(cell)), isOpen ? nodes(session, onEnded) : null];
+  }
+
+  function onEnded(id) {
+    if (filter.value.trim() === id) filter.value = "";
+    onFilter();
   }
 
   function onFilter() {
+    isLinked = false;
+    // The address and the filter always agree, so an address without a filter removes it.
+    history.replaceState(null, "", sessionsLink(filter.value));
     draw();
     clearTimeout(filterTimer);
     filterTimer = setTimeout(refreshPage, FILTER_DELAY_MS);
@@ -61,13 +80,16 @@ export function sessions() {
   function draw() {
     if (!answer) return;
     const wanted = filter.value.trim().toLowerCase();
-    const matches = (s) => `${s.id} ${s.address ?? ""} ${s.paths.join(" ")}`.toLowerCase().includes(wanted);
+    const contains = (s) => `${s.id} ${s.address ?? ""} ${s.identity ?? ""} ${s.paths.join(" ")}`.toLowerCase().includes(wanted);
+    // A link to 10.0.0.1 does not mean 10.0.0.12.
+    const isNamed = (s) => linkNames(s).includes(filter.value);
+    const matches = isLinked && answer.sessions.some(isNamed) ? isNamed : contains;
     const [, value, isNumber] = COLUMNS[order];
     const found = answer.sessions.filter(matches).sort((a, b) => (isNumber ? value(b) - value(a) : value(a).localeCompare(value(b))));
     title.textContent = `${answer.silent.length ? "At least " : ""}${answer.total === 1 ? "1 session" : `${count(answer.total)} sessions`}`;
     if (answer.silent.length && !answer.total) title.textContent = "Sessions";
     if (answer.disconnected_total) title.append(`, and ${count(answer.disconnected_total)} without a known connection`);
-    renew(disconnected, disconnectedSection(answer.disconnected.filter(matches).slice(0, SHOWN), answer.disconnected_total));
+    renew(disconnected, disconnectedSection(answer.disconnected.filter(matches).slice(0, SHOWN), answer.disconnected_total, onEnded));
     disconnected.hidden = !disconnected.childElementCount;
     heads.forEach((head, index) => {
       head.firstChild.setAttribute("aria-pressed", index === order);
@@ -84,11 +106,12 @@ export function sessions() {
 
   return {
     element: h("div", {}, title, filter, disconnected, card, rest),
-    /** `#/sessions/0x1` shows that one. */
+    /** `#/sessions/0x1` shows that one. An identity or a client's address shows its sessions. */
     open(path) {
-      if (path.length < 2) return;
       filter.value = path.slice(1);
-      open.add(path.slice(1));
+      isLinked = true;
+      open.add(filter.value);
+      draw();
     },
     async refresh() {
       const ephemeral = filter.value.trim();

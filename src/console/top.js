@@ -1,15 +1,18 @@
 // Who is doing this to the servers: the heaviest of the last minute, by what one chooses, and the requests that took longest or most work,
 // with where their time went.
 
-import { ask, bytes, clock, count, h, measured, meter, missing, renew, time } from "./app.js";
+import { ask } from "./api.js";
+import { h, meter, renew } from "./dom.js";
+import { bytes, clock, count, measured, missing, time } from "./format.js";
 import { link } from "./node.js";
+import { sessionsLink } from "./sessions.js";
 
 const GROUPS = [
-  { key: "addresses", title: "Client addresses" },
+  { key: "addresses", title: "Client addresses", to: sessionsLink },
   { key: "prefixes", title: "Paths", to: (name) => (name.startsWith("/") ? link(name) : null) },
-  { key: "identities", title: "Identities" },
+  { key: "identities", title: "Identities", to: sessionsLink },
   { key: "operations", title: "Operations" },
-  { key: "sessions", title: "Sessions", to: (name) => `#/sessions/${name}` },
+  { key: "sessions", title: "Sessions", to: sessionsLink },
 ];
 const MEASURES = [
   { name: "Requests", value: (one) => one.requests_per_s, show: (value) => `${measured(value)}/s` },

@@ -1,12 +1,16 @@
 // The tree, one node at a time: its children by page, a search through all names, and what there is to know about the node.
 
-import { Refusal, ask, h, question, refresh as refreshPage, renew } from "./app.js";
-import { create, edit, permit, remove } from "./changes.js";
+import { Refusal, ask, question } from "./api.js";
+import { create, edit, permit } from "./changes.js";
 import { childList } from "./children.js";
-import { isSignedIn, signIn } from "./identity.js";
+import { isSignedIn } from "./credentials.js";
+import { remove } from "./delete.js";
+import { h, renew } from "./dom.js";
+import { refresh as refreshPage } from "./frame.js";
+import { signIn } from "./identity.js";
+import { about, link, parentOf } from "./node.js";
 import { nodeFeed } from "./node-feed.js";
 import { nodeHistory } from "./node-history.js";
-import { about, link, parentOf } from "./node.js";
 import { nodeSearch } from "./search.js";
 
 /** Changes that arrive within this time share one refresh. */
@@ -20,7 +24,7 @@ function crumbs(path) {
 
 /** `resumeFrom` is where the live changes of the page that this one replaces have stopped. */
 export function tree(resumeFrom) {
-  let path = "/";
+  let path = null;
   let node = null;
   /** What is shown of the node, to see whether anything has changed. */
   let drawn = "";
@@ -53,6 +57,15 @@ export function tree(resumeFrom) {
   function setLive(isReadable) {
     if (isReadable && !document.hidden && browser.isConnected) feed.start();
     else feed.stop();
+  }
+
+  /** Removes the previous node at once. On a slow link, its buttons would otherwise stand under the address of the next one. */
+  function moveTo(next) {
+    [path, node] = [next, null];
+    where.replaceChildren(crumbs(path));
+    details.replaceChildren(h("section.card", {}, h("p.quiet", {}, "Loading …")));
+    history.hidden = true;
+    children.expect(path);
   }
 
   function onChange() {
@@ -101,7 +114,8 @@ export function tree(resumeFrom) {
   return {
     element: h("div", {}, where, nodeSearch(() => path), browser),
     open(rest) {
-      path = rest.length > 1 ? rest.replace(/\/$/, "") : "/";
+      const next = rest.length > 1 ? rest.replace(/\/$/, "") : "/";
+      if (next !== path) moveTo(next);
       drawn = "";
       feed?.stop();
       feed = nodeFeed(path, onChange, resumeFrom?.path === path ? resumeFrom.position : null);

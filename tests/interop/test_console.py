@@ -256,11 +256,15 @@ def test_a_node_from_its_creation_to_its_end(browser, make_server):
 
 
 def press(driver, text, within="main"):
-    """Waits for a button that says this, and clicks it."""
+    button(driver, text, within).click()
+
+
+def button(driver, text, within="main"):
+    """Waits for an enabled button that says this."""
     found = lambda driver: next(  # noqa: E731
         (one for one in driver.find_elements(By.CSS_SELECTOR, f"{within} button") if one.text == text and one.is_enabled()), None
     )
-    WebDriverWait(driver, 30, ignored_exceptions=[StaleElementReferenceException]).until(found, f"no button {text!r}").click()
+    return WebDriverWait(driver, 30, ignored_exceptions=[StaleElementReferenceException]).until(found, f"no button {text!r}")
 
 
 def fill(driver, label, text, clear=True):

@@ -11,7 +11,7 @@ from admin_client import wait_until_ready, with_admin_port
 from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl_credential
 from selenium.webdriver import ActionChains
-from test_console import By, Keys, chromium, click, press, resize, see, shoot
+from test_console import By, Keys, button, chromium, click, press, resize, see, shoot
 from test_console_data import submit, visit
 from test_console_edits import find, sign_in_as
 
@@ -66,7 +66,7 @@ def test_with_the_keyboard_alone(browser, make_server):
     see(browser, "a-new-sibling", ".browser .children")
     assert focused(browser) == "n02", "a refresh has moved the focus"
     type_keys(browser, Keys.ENTER)
-    see(browser, "n02", "h1")
+    see(browser, "No children", ".details")
     tab_to(browser, "Edit")
     shoot(browser, "keyboard")
     type_keys(browser, Keys.ENTER, "typed ")
@@ -76,6 +76,7 @@ def test_with_the_keyboard_alone(browser, make_server):
     see(browser, "theirs", "dialog .other")
     type_keys(browser, Keys.ENTER)
     assert focused(browser).startswith("The data of /n02 has changed.")
+    button(browser, "Overwrite anyway", "dialog")
     tab_to(browser, "Overwrite anyway")
     type_keys(browser, Keys.ENTER)
     wait_for_no_dialog(browser)
@@ -84,7 +85,7 @@ def test_with_the_keyboard_alone(browser, make_server):
 
     tab_to(browser, "Delete")
     type_keys(browser, Keys.ENTER)
-    see(browser, "This cannot be undone.", "dialog")
+    button(browser, "Delete node", "dialog")
     tab_to(browser, "Delete node")
     type_keys(browser, Keys.ENTER)
     wait_for_no_dialog(browser)
@@ -109,7 +110,7 @@ def edit_after_signing_in(browser, client):
     assert client.get("/app")[0] == b"edited"
     find(browser, "#identity").click()
     see(browser, "Sign in", ".refused")
-    assert "edited" not in browser.page_source
+    assert "edited" not in browser.page_source and "tree/app" not in browser.page_source
 
 
 def test_with_enforced_authentication(browser, make_server):

@@ -41,6 +41,7 @@ def console(browser, make_server):
 def open_node(browser, server, path):
     visit(browser, server, f"tree{path}")
     see(browser, path[1:], "h1")
+    wire.eventually(lambda: "Loading …" not in browser.find_element(By.CSS_SELECTOR, ".details").text, every_s=0.1)
 
 
 def test_json_is_shown_as_it_is_stored(browser, console):
@@ -111,7 +112,7 @@ def test_a_node_shows_its_kind_stat_and_history(browser, console):
     see(browser, f"mZxid\n0x{stat.mzxid:x}\n")
     see(browser, f"mtime\n{stat.mtime}\n")
     press(browser, "Show history")
-    see(browser, "first")
+    see(browser, "first\nACL world:anyone:cdrwa")
     browser.execute_script("scrollTo(0, 9999)")
     shoot(browser, "node-history")
     client.delete("/lease")
@@ -130,7 +131,8 @@ def test_sessions_are_ended_whether_connected_or_not(browser, console):
     press(browser, session_id(client))
     shoot(browser, "sessions-disconnected")
     press(browser, "End session …", ".disconnected")
-    see(browser, "Its 1 ephemeral node will be deleted", "dialog")
+    see(browser, "Its 1 ephemeral node will be deleted, which releases its locks:\n/lock", "dialog")
+    shoot(browser, "end-session")
     submit(browser, "End session")
     assert client.exists("/lock") is None
     open_node(browser, server, "/lock")

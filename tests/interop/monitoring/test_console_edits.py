@@ -207,7 +207,10 @@ def test_errors_are_explained(browser, console):
     press(browser, "New node")
     fill(browser, "Name", "a\u009fb")
     press(browser, "Create", "dialog")
-    see(browser, "is not a valid path. A name cannot be empty", "dialog")
+    see(browser, "is not a valid path. It contains U+009F. A name cannot contain control characters", "dialog")
+    fill(browser, "Name", "a/b")
+    press(browser, "Create", "dialog")
+    see(browser, "“a/b” is not a valid name: a name cannot contain a slash.", "dialog")
     submit(browser, "Cancel")
 
     press(browser, "Delete")

@@ -1,16 +1,17 @@
 """The console's pages in a browser: they show what is true now, or say that they cannot. See test_console.py for the setup."""
 
 import signal
+import socket
 
 import pytest
 import servers
 import test_console
 import test_console_edits
 import wire
-from admin_client import wait_until_ready
+from admin_client import get_json, session_id, wait_until_ready
 from slow_links import SlowEnsemble, Speed
 from test_console import Keys, click, press, resize, see, shoot
-from test_console_data import open_node, visit
+from test_console_data import open_node, sign_in, visit
 from test_console_edits import PRIVATE, find
 
 pytestmark = test_console.pytestmark
@@ -41,7 +42,8 @@ def texts(browser, selector):
 
 
 def wait_for_names(browser, names):
-    listed = lambda: texts(browser, ".browser .children a")  # noqa: E731
+    script = "return [...document.querySelectorAll('.browser .children a')].map((one) => one.title)"
+    listed = lambda: browser.execute_script(script)  # noqa: E731
     wire.eventually(lambda: listed() == names, every_s=0.2, describe=lambda: str(set(listed()) ^ set(names)))
 
 
@@ -169,6 +171,72 @@ def test_protected_names_leave_the_page_at_sign_out(browser, console):
     see(browser, "The ACL of /vault denies read access.\nSign in")
     shoot(browser, "node-denied")
 
+    sign_in(browser, server)
+    open_node(browser, server, "/vault/hidden-name")
+    find(browser, "#identity").click()
+    assert "hidden-" not in browser.page_source + browser.current_url
+    see(browser, "vault", ".browser .children")
+
+
+def test_a_restart_ends_the_sign_in_on_a_page_that_needs_none(browser, console):
+    server, _ = console
+    server.kill()
+    wait_until_ready(server.start())
+    see(browser, "Sign in to download or restore a backup")
+    assert find(browser, "#identity").text == "Sign in"
+
+
+def test_the_charts_of_a_new_ensemble_are_complete_and_count_only_clients(browser, three):
+    first = three[0]
+    client = wire.open_session(first.port, timeout_ms=60_000)
+    visit(browser, first, "")
+    wire.eventually(lambda: texts(browser, ".chart .now b")[-1] == "1", every_s=0.2)
+    assert "incomplete" not in find(browser, "main").text
+    shoot(browser, "charts-new")
+
+    def points():
+        return get_json(first, "/api/history")["servers"][0]["points"]
+
+    with socket.create_connection(("127.0.0.1", first.port)):
+        known = len(points())
+        wire.eventually(lambda: len(points()) > known + 1, every_s=0.2)
+    assert [point["connections"] for point in points()[known : known + 2]] == [1, 1]
+    client.close()
+
+
+def test_an_identity_leads_to_its_sessions(browser, console):
+    server, client = console
+    namesake = wire.open_session(server.port, timeout_ms=120_000)
+    namesake.auth("digest", b"app2:secret")
+    client.create("/lock", ephemeral=True)
+    click(browser, "Top")
+    see(browser, "digest:app")
+    find(browser, "[id='identities-digest:app']").click()
+    see(browser, "2 sessions")
+    assert texts(browser, "td[data-name=Identity]") == ["digest:app"]
+    click(browser, "Sessions")
+    see(browser, session_id(namesake))
+    assert find(browser, "input[type=search]").get_attribute("value") == ""
+    shoot(browser, "sessions-identities")
+
+
+@pytest.mark.parametrize("size", ["desk", "phone"])
+def test_a_search_result_opens_within_the_window(browser, console, size):
+    server, client = console
+    create_all(client, [f"/job-{number:03}" for number in range(100)], value=b"payload")
+    resize(browser, size)
+    open_node(browser, server, "/")
+    find(browser, "input[type=search]").send_keys("job", Keys.ENTER)
+    see(browser, "/job-099", ".results")
+    find(browser, ".results a:last-of-type").click()
+    see(browser, "payload", ".details")
+    script = "const box = document.querySelector(arguments[0]).getBoundingClientRect(); return box.top >= 0 && box.bottom <= innerHeight"
+    see(browser, "No watchers")
+    assert browser.execute_script(script, ".details pre")
+    shoot(browser, f"search-opened-{size}")
+    press(browser, "Show results")
+    see(browser, "/job-099", ".results")
+
 
 def test_child_lists_follow_the_tree(browser, console):
     server, client = console
@@ -208,11 +276,14 @@ def test_the_holder_of_a_lock_comes_first(browser, console):
     wait_for_names(browser, [lock.node, *(path.removeprefix("/lock/") for path in waiters[:499])])
     see(browser, "Lowest sequence number first", ".browser .children")
     assert browser.execute_script("""const link = document.querySelector(".browser .children a");
-        const end = link.lastChild;
+        const end = link.querySelector("span:last-of-type");
         return end.textContent.endsWith("0000000000") && end.getBoundingClientRect().right <= link.getBoundingClientRect().right""")
+    assert texts(browser, ".browser .children a:has(.pill)") == [f"{lock.node}holder"]
     see(browser, "Descendant data size: 0 B at ")
     assert " ago" not in find(browser, ".details").text, "an age is not kept up to date"
     shoot(browser, "lock")
+    lock.release()
+    wire.eventually(lambda: texts(browser, ".browser .children a:has(.pill)") == [f"{waiters[0].removeprefix('/lock/')}holder"])
 
 
 def test_the_session_filter_finds_any_ephemeral_node(browser, console):

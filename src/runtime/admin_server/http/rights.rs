@@ -10,6 +10,7 @@ use crate::core_config::auth_config;
 use crate::os::files::Directory;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use falconer_admin::web::TOKEN_FILE;
 use falconer_auth::digest::same_secret;
 use falconer_config::Settings;
 use falconer_core::acl::identities::Identities;
@@ -24,10 +25,6 @@ use std::net::IpAddr;
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
-
-/// Name of the token file in the data directory. It is rewritten at each start and readable only by
-/// its owner.
-const TOKEN_FILE: &str = "token";
 
 /// Verifies operator credentials and throttles failed logins.
 pub(super) struct OperatorAuth {
