@@ -38,7 +38,7 @@ impl LocalServer {
             "serve".into(),
             self.file(),
             "--data-dir".into(),
-            self.directory.join("data"),
+            self.data_dir(),
         ];
         if let Some(profile) = &self.profile {
             words.extend(["--profile".into(), profile.into()]);
@@ -65,8 +65,12 @@ impl LocalServer {
         };
         let loaded = falconer_config::load(&sources).map_err(|error| error.to_string())?;
         let mut config = loaded.config;
-        config.data.dir = self.directory.join("data");
+        config.data.dir = self.data_dir();
         Ok(config)
+    }
+
+    pub(crate) fn data_dir(&self) -> PathBuf {
+        self.directory.join("data")
     }
 
     fn file(&self) -> PathBuf {
@@ -157,7 +161,7 @@ impl LocalEnsemblePlan {
             for member in members.iter().rev() {
                 let text = self.config(member, &members, secret.as_deref());
                 let file = member.file();
-                let data = member.directory.join("data");
+                let data = member.data_dir();
                 fs::create_dir_all(&data)
                     .and_then(|()| fs::write(data.join(INITIALIZE), ""))
                     .and_then(|()| fs::write(&file, text))

@@ -15,6 +15,7 @@ use crate::output::print;
 use crate::storage::private_files::is_ignored;
 use crate::terminal::welcome;
 use clap::Args;
+use falconer_admin::web::TOKEN_FILE;
 use falconer_config::Settings;
 use falconer_host::process::die_with_parent;
 use falconer_runtime::logging::stderr_line;
@@ -270,9 +271,24 @@ impl LocalEnsemble {
             let urls = urls.collect::<Vec<_>>().join(",");
             print(format!("{listed}\n{urls}\n"), Exit::Clean);
         }
+        self.announce_consoles();
         if welcome::is_wanted(&self.config) {
             let console_url = self.admin_url(&self.members[0]);
             welcome::print(&self.config, &addresses, console_url.as_deref());
+        }
+    }
+
+    /// Says how to sign in to each running server, because each has its own token.
+    fn announce_consoles(&self) {
+        let members = self.members.iter().zip(&self.children);
+        for (member, _) in members.filter(|(_, child)| child.is_some()) {
+            if let Some(url) = self.admin_url(member) {
+                stderr_line!(
+                    "server {}: console at {url}, sign in with the token in {}",
+                    member.id,
+                    member.data_dir().join(TOKEN_FILE).display()
+                );
+            }
         }
     }
 

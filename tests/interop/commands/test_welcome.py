@@ -1,6 +1,7 @@
 """On a terminal, a start ends with the addresses, the sign-in and a command, all of which work."""
 
 import contextlib
+import itertools
 import json
 import os
 import pty
@@ -50,6 +51,22 @@ def test_the_last_lines_can_be_followed(tmp_path, command):
         token = shell(tmp_path, sign_in.partition(": ")[2])
         request = urllib.request.Request(f"{console.rstrip('/')}/api/identity", headers={"Authorization": f"Bearer {token}"})
         assert json.load(urllib.request.urlopen(request))["user"]
+
+
+def test_an_ensemble_says_how_to_sign_in_to_each_server_without_a_terminal(tmp_path):
+    command = [servers.BINARY.absolute(), "ensemble", "--data-dir", "three", "--base-port", "0"]
+    with subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            found = (re.search(r"server (\d): console at (\S+), sign in with the token in (.+)", line) for line in process.stderr)
+            consoles = [match.groups() for match in itertools.islice(filter(None, found), 3)]
+            assert [number for number, _, _ in consoles] == ["1", "2", "3"]
+            for _, url, file in consoles:
+                token = (tmp_path / file).read_text()
+                request = urllib.request.Request(f"{url}/api/identity", headers={"Authorization": f"Bearer {token}"})
+                assert json.load(urllib.request.urlopen(request))["user"]
+        finally:
+            process.terminate()
+            process.communicate()
 
 
 def test_a_console_whose_port_is_taken_is_not_promised(tmp_path):
