@@ -2,8 +2,8 @@
 //! stats.
 //!
 //! In a closed loop, an operation counts if it completes within the phase. In an open loop, it
-//! counts if it was due within the phase, however late it completes. The coordinator sets the phase
-//! boundaries.
+//! counts if it was due within the phase, however late it completes. Events and unsent operations
+//! have latencies, but are no throughput. The coordinator sets the phase boundaries.
 
 use crate::operation::OpTiming;
 use crate::stats::{Op, TICK_NS, Tally, Violation};
@@ -244,6 +244,24 @@ impl Meter {
     /// Records a successful operation.
     pub(crate) fn done(&mut self, op: Op, server: usize, timing: OpTiming, now_ns: u64) {
         let response_ns = now_ns.saturating_sub(timing.due_ns);
+        if op.is_throughput() {
+            self.note_completion(timing, now_ns);
+        }
+        let judged_ns = if self.open_loop {
+            timing.due_ns
+        } else {
+            now_ns
+        };
+        if (self.from_ns..self.to_ns).contains(&judged_ns) && self.tally.count() < self.ops_max {
+            let service_ns = self
+                .open_loop
+                .then(|| now_ns.saturating_sub(timing.begun_ns));
+            self.tally.record(op, server, response_ns, service_ns);
+        }
+    }
+
+    fn note_completion(&mut self, timing: OpTiming, now_ns: u64) {
+        let response_ns = now_ns.saturating_sub(timing.due_ns);
         if (self.from_ns..self.to_ns).contains(&now_ns) {
             self.now.latencies.saturating_record(response_ns);
             self.shared.note_reply(now_ns);
@@ -257,17 +275,6 @@ impl Meter {
             if timing.due_ns < self.to_ns {
                 self.late.latencies.saturating_record(response_ns);
             }
-        }
-        let judged_ns = if self.open_loop {
-            timing.due_ns
-        } else {
-            now_ns
-        };
-        if (self.from_ns..self.to_ns).contains(&judged_ns) && self.tally.count() < self.ops_max {
-            let service_ns = self
-                .open_loop
-                .then(|| now_ns.saturating_sub(timing.begun_ns));
-            self.tally.record(op, server, response_ns, service_ns);
         }
     }
 
@@ -298,16 +305,12 @@ impl Meter {
         }
     }
 
-    /// Records an operation that was due but never sent, with its waiting time as a lower bound on
-    /// its latency.
-    pub(crate) fn unsent(&mut self, op: Op, due_ns: u64, now_ns: u64) {
+    /// Records an operation that was due but never sent.
+    pub(crate) fn unsent(&mut self, due_ns: u64, now_ns: u64) {
         if (self.from_ns..self.to_ns).contains(&due_ns) {
-            self.tally.unsent += 1;
-            self.late
-                .latencies
-                .saturating_record(now_ns.saturating_sub(due_ns));
-            self.tally
-                .record(op, 0, now_ns.saturating_sub(due_ns), None);
+            let waited_ns = now_ns.saturating_sub(due_ns);
+            self.late.latencies.saturating_record(waited_ns);
+            self.tally.record(Op::Unsent, 0, waited_ns, None);
         }
     }
 
@@ -351,13 +354,13 @@ mod tests {
         let (mut meter, _) = meter(true);
         meter.done(Op::Get, 0, timing(999, 1500), 1501 * MS);
         meter.done(Op::Get, 0, timing(2999, 3400), 3500 * MS);
-        meter.unsent(Op::Get, 2000 * MS, 3000 * MS);
+        meter.unsent(2000 * MS, 3000 * MS);
         let times = meter.tally.times(|_| true);
         assert_eq!(
             (
                 times.response.len(),
                 times.service.len(),
-                meter.tally.unsent
+                meter.tally.count()
             ),
             (2, 1, 1)
         );

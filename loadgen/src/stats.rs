@@ -39,6 +39,9 @@ pub(crate) enum Op {
     Connect,
     /// Like `Connect`, for a resumed session.
     Reattach,
+    /// An operation that was due but never sent. The time that it waited is a lower bound on its
+    /// latency.
+    Unsent,
 }
 
 impl Op {
@@ -61,6 +64,7 @@ impl Op {
             Op::Notify => "notify",
             Op::Connect => "connect",
             Op::Reattach => "reattach",
+            Op::Unsent => "unsent",
         }
     }
 
@@ -69,6 +73,15 @@ impl Op {
             self,
             Op::Get | Op::Exists | Op::List | Op::MultiRead | Op::Sync | Op::Watch
         )
+    }
+
+    pub(crate) fn is_write(self) -> bool {
+        self.is_throughput() && !self.is_read() && self != Op::Reattach
+    }
+
+    /// Returns whether the generator sent the operation, and the server answered it.
+    pub(crate) fn is_throughput(self) -> bool {
+        !matches!(self, Op::Notify | Op::Unsent)
     }
 }
 
@@ -262,8 +275,6 @@ pub(crate) struct Tally {
     pub servers: Vec<Latencies>,
     /// Delay between an operation being due and the generator noticing, in nanoseconds.
     pub lag: Latencies,
-    /// Operations that were due but never sent. The histograms include their waiting time.
-    pub unsent: u64,
     /// Requests that were lost with their connection.
     pub unanswered: u64,
     /// Counts of the unexpected error codes.
@@ -291,7 +302,6 @@ impl Tally {
             ops: BTreeMap::new(),
             servers: vec![latencies(); servers],
             lag: latencies(),
-            unsent: 0,
             unanswered: 0,
             codes: BTreeMap::new(),
             misses: BTreeMap::new(),
@@ -308,7 +318,7 @@ impl Tally {
         }
     }
 
-    /// Returns the number of operations measured.
+    /// Returns the number of measured operations that the server answered.
     pub(crate) fn count(&self) -> u64 {
         self.recorded
     }
@@ -325,13 +335,15 @@ impl Tally {
         response_ns: u64,
         service_ns: Option<u64>,
     ) {
-        self.recorded += 1;
         let times = self.ops.entry(op).or_default();
         times.response.saturating_record(response_ns);
         if let Some(service_ns) = service_ns {
             times.service.saturating_record(service_ns);
         }
-        self.servers[server].saturating_record(response_ns);
+        if op.is_throughput() {
+            self.recorded += 1;
+            self.servers[server].saturating_record(response_ns);
+        }
     }
 
     pub(crate) fn violation(&mut self, violation: Violation) {
@@ -355,7 +367,6 @@ impl Tally {
         self.recorded_latencies
             .add(&other.recorded_latencies)
             .expect("same bounds");
-        self.unsent += other.unsent;
         self.unanswered += other.unanswered;
         self.disconnects += other.disconnects;
         self.expiries += other.expiries;

@@ -313,15 +313,18 @@ impl<W: Workload> Worker<W> {
         self.meter.refresh(now_ns);
         match (run_phase, &mut self.pace) {
             (RunPhase::WarmUp, Some(pace)) => pace.hold(now_ns),
-            (RunPhase::Measure, Some(pace)) => pace.start(now_ns),
+            (RunPhase::Measure, Some(pace)) => {
+                // What the warm-up left unsent would take the place of measured operations.
+                self.backlog.clear();
+                pace.start(now_ns);
+            }
             (RunPhase::Drain, pace) => {
                 *pace = None;
                 if self.settings.reconnect || self.settings.passive > 0 {
                     self.drain_deadline_ns = now_ns + self.settings.reply_timeout_ms * MS;
                 }
-                let op = self.workload.default_op();
                 for due_ns in self.backlog.drain(..) {
-                    self.meter.unsent(op, due_ns, now_ns);
+                    self.meter.unsent(due_ns, now_ns);
                 }
             }
             _ => {}

@@ -7,6 +7,7 @@
 use super::server_load::ThreadUtilization;
 use super::{LatencySummary, Report, si, us_text};
 use crate::stage::Stage;
+use crate::stats::Op;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -114,7 +115,8 @@ impl Report {
     /// Returns whether an open loop completed too few operations for `offered_per_s`. Arrivals are
     /// random, so the measure is the number that were really due, as long as that is plausible.
     pub(crate) fn fell_behind(&self, offered_per_s: f64) -> bool {
-        let due = self.all.as_ref().map_or(0, |all| all.ops) as f64;
+        let timed = self.all.as_ref().map_or(0, |all| all.ops);
+        let due = (timed - self.count_of(Op::Notify)) as f64;
         let expected = offered_per_s * self.seconds;
         self.ops as f64 + IN_FLIGHT < COMPLETED * due.max(expected - DEVIATIONS * expected.sqrt())
     }

@@ -121,10 +121,7 @@ fn summary(report: &Report) -> Markup {
     let rate = si(report.ops_per_s);
     let headline = match &report.all {
         Some(_) if !report.curve.is_empty() => {
-            format!(
-                "Sustains {} operations per second",
-                si(report.offered_per_s.unwrap_or(report.ops_per_s))
-            )
+            format!("Sustains {rate} operations per second")
         }
         Some(all) => format!("{rate} operations per second, p99 {}", us_text(all.p99_us)),
         None => format!("{rate} operations per second"),

@@ -225,7 +225,6 @@ impl Report {
             .offered_per_s
             .map(|rate| rate + self.offered_per_s.unwrap_or(0.0));
         self.under_way = self.under_way.saturating_add(other.under_way);
-        self.unsent += other.unsent;
         self.errors += other.errors;
         self.disconnects += other.disconnects;
         self.unanswered += other.unanswered;

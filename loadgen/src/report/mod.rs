@@ -164,6 +164,7 @@ pub(crate) struct Report {
     pub scenario: String,
     pub title: String,
     pub header: RunEnvironment,
+    /// Operations that the server answered.
     pub ops: u64,
     pub seconds: f64,
     pub ops_per_s: f64,
@@ -309,14 +310,10 @@ impl Report {
     ) -> Report {
         let tally = &measured.tally;
         let seconds = measured.elapsed.as_secs_f64();
-        // In an open loop, throughput counts operations completed within the phase, while latency
-        // covers those due within it.
-        let in_rows: u64 = tally.ticks.iter().map(|&ops| u64::from(ops)).sum();
-        let ops = if tally.ops.values().all(|times| times.service.is_empty()) {
-            tally.count()
-        } else {
-            in_rows
-        };
+        // An open loop also completes operations of the warm-up within the phase, and some of its
+        // own after it. At a steady rate the two cancel out, and neither may raise the rate.
+        let completed: u64 = tally.ticks.iter().map(|&ops| u64::from(ops)).sum();
+        let ops = completed.min(tally.count());
         let per_op = |cpu_ns: u64| (ops > 0).then(|| cpu_ns as f64 / 1000.0 / ops as f64);
         let mut report = Report {
             scenario: scenario.into(),
@@ -328,7 +325,6 @@ impl Report {
             } else {
                 0.0
             },
-            unsent: tally.unsent,
             errors: tally.wrong(),
             misses: tally
                 .misses
@@ -406,12 +402,13 @@ impl Report {
         self.all = LatencySummary::of(&all.response);
         self.service = LatencySummary::of(&all.service);
         self.read = LatencySummary::of(&tally.times(Op::is_read).response);
-        self.write = LatencySummary::of(&tally.times(|op| !op.is_read()).response);
+        self.write = LatencySummary::of(&tally.times(Op::is_write).response);
         self.operations = tally
             .ops
             .iter()
             .filter_map(|(op, times)| Some((op.name().to_string(), op_report(times)?)))
             .collect();
+        self.unsent = self.count_of(Op::Unsent);
         self.spectrum = spectrum(&all.response);
         self.service_spectrum = spectrum(&all.service);
         self.bars = bars(&all.response);
@@ -419,6 +416,11 @@ impl Report {
         self.servers = by_server
             .filter_map(|(name, latencies)| Some((name.clone(), LatencySummary::of(latencies)?)))
             .collect();
+    }
+
+    fn count_of(&self, op: Op) -> u64 {
+        let times = self.operations.get(op.name());
+        times.map_or(0, |times| times.response.ops)
     }
 
     fn add_stability(&mut self) {

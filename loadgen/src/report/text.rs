@@ -75,7 +75,7 @@ pub(crate) fn screen(report: &Report) -> String {
         let _ = writeln!(f, "  UNRELIABLE   {why}");
     }
     header_lines(f, report);
-    if report.ops > 0 {
+    if report.ops + report.unsent > 0 {
         let offered = report
             .offered_per_s
             .map_or(String::new(), |rate| format!(", {} offered", si(rate)));

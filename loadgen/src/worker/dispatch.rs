@@ -1,7 +1,7 @@
 //! Starts a worker's operations: on each completion in a closed loop, and on schedule in an open
 //! loop.
 //!
-//! A due operation is never dropped; it waits in the backlog until a connection has capacity.
+//! A due operation waits in the backlog until a connection has capacity or its phase ends.
 
 use super::Worker;
 use crate::meter::RunPhase;

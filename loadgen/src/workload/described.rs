@@ -10,7 +10,7 @@ use crate::content::{SizeDistribution, XorShiftRng};
 use crate::description::{StepSpec, TaskSpec};
 use crate::operation::{OpTiming, Reply};
 use crate::spec::WorkloadSpec;
-use crate::stats::{Op, Violation, ViolationKind};
+use crate::stats::{Violation, ViolationKind};
 use crate::template::{Placeholder, Template, Value};
 use crate::trace::{TraceOp, split_sequence};
 use falconer_wire::code::Code;
@@ -219,11 +219,6 @@ impl Workload for Described {
     }
 
     fn event(&mut self, _handle: &mut ConnectionHandle<'_, SentOps>, _event: &WatchEvent<'_>) {}
-
-    fn default_op(&self) -> Op {
-        let step = &self.tasks[0].steps[0];
-        op_type(step.form(), &[step.ops()[0].op()])
-    }
 
     fn ledger(self) -> Ledger {
         Ledger::default()

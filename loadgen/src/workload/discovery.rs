@@ -287,10 +287,6 @@ impl Workload for Discovery {
         false
     }
 
-    fn default_op(&self) -> Op {
-        Op::Create
-    }
-
     fn ledger(self) -> Ledger {
         Ledger::default()
     }

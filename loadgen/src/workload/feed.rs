@@ -393,10 +393,6 @@ impl Workload for Feed {
         (behind > 0).then(|| Violation::new(ViolationKind::LostEvent, text))
     }
 
-    fn default_op(&self) -> Op {
-        Op::Set
-    }
-
     /// A version that a feed has shown must exist, or the server has delivered an uncommitted
     /// change.
     fn ledger(self) -> Ledger {

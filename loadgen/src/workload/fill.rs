@@ -152,10 +152,6 @@ impl Workload for Fill {
         handle.ended(Op::Create, reply.timing, result);
     }
 
-    fn default_op(&self) -> Op {
-        Op::Create
-    }
-
     fn ledger(self) -> Ledger {
         Ledger::default()
     }

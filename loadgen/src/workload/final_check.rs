@@ -261,10 +261,6 @@ impl Workload for FinalCheck {
         );
     }
 
-    fn default_op(&self) -> Op {
-        Op::Get
-    }
-
     fn ledger(self) -> Ledger {
         Ledger::default()
     }

@@ -2,7 +2,6 @@
 
 use super::{ConnectionHandle, Ledger, Workload};
 use crate::operation::{OpTiming, Reply};
-use crate::stats::Op;
 
 /// A workload with no operations.
 pub(crate) struct Idle;
@@ -15,10 +14,6 @@ impl Workload for Idle {
     }
 
     fn reply(&mut self, _port: &mut ConnectionHandle<'_, ()>, _reply: &Reply<'_, ()>) {}
-
-    fn default_op(&self) -> Op {
-        Op::Connect
-    }
 
     fn ledger(self) -> Ledger {
         Ledger::default()

@@ -3,7 +3,6 @@
 
 use super::{ConnectionHandle, Ledger, Workload};
 use crate::operation::{OpTiming, Reply};
-use crate::stats::Op;
 use falconer_wire::code::Code;
 use falconer_wire::request::Request;
 use std::sync::mpsc::Sender;
@@ -46,10 +45,6 @@ impl Workload for IdleWatchers {
         }
         // The receiver waits only for the first response of each session.
         let _ = self.responses.send(());
-    }
-
-    fn default_op(&self) -> Op {
-        Op::Watch
     }
 
     fn ledger(self) -> Ledger {

@@ -362,10 +362,6 @@ impl Workload for Insert {
         }
     }
 
-    fn default_op(&self) -> Op {
-        Op::Multi
-    }
-
     fn ledger(self) -> Ledger {
         let mut ledger = Ledger::default();
         for table in &self.tables {

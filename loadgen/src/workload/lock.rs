@@ -324,10 +324,6 @@ impl Workload for Lock {
         }
     }
 
-    fn default_op(&self) -> Op {
-        Op::Acquire
-    }
-
     fn ledger(self) -> Ledger {
         let mut ledger = Ledger::default();
         for lock in 0..self.holders.len() as u32 {

@@ -747,14 +747,6 @@ impl Workload for Mix {
         }
     }
 
-    fn default_op(&self) -> Op {
-        self.plan
-            .operations
-            .iter()
-            .max_by_key(|operation| operation.weight)
-            .map_or(Op::Get, |operation| operation.kind.op())
-    }
-
     fn ledger(self) -> Ledger {
         let mut ledger = Ledger::default();
         for (at, known) in self.keys.iter().enumerate() {

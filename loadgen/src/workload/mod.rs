@@ -188,9 +188,6 @@ pub(crate) trait Workload: Send + 'static {
         None
     }
 
-    /// Returns the operation type under which unsent operations are recorded.
-    fn default_op(&self) -> Op;
-
     /// Returns the server's expected state after all sessions have closed.
     fn ledger(self) -> Ledger;
 }

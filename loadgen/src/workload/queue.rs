@@ -173,10 +173,6 @@ impl Workload for Queue {
         }
     }
 
-    fn default_op(&self) -> Op {
-        Op::Enqueue
-    }
-
     fn ledger(self) -> Ledger {
         let mut ledger = Ledger::default();
         for (queue, (balance, taken)) in self.balance.into_iter().zip(self.taken).enumerate() {

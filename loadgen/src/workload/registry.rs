@@ -295,10 +295,6 @@ impl Workload for Registry {
         self.watched[handle.index].is_empty()
     }
 
-    fn default_op(&self) -> Op {
-        Op::Set
-    }
-
     fn ledger(self) -> Ledger {
         let entry = |(at, key): (usize, &RegistryKey)| KeyEntry {
             key: self.first_key + at as u32,

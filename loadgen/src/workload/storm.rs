@@ -3,7 +3,6 @@
 
 use super::{ConnectionHandle, Ledger, Workload};
 use crate::operation::{OpTiming, Reply};
-use crate::stats::Op;
 
 /// A workload that only opens and closes sessions.
 pub(crate) struct Storm;
@@ -19,10 +18,6 @@ impl Workload for Storm {
     }
 
     fn reply(&mut self, _port: &mut ConnectionHandle<'_, ()>, _reply: &Reply<'_, ()>) {}
-
-    fn default_op(&self) -> Op {
-        Op::Connect
-    }
 
     fn ledger(self) -> Ledger {
         Ledger::default()

@@ -28,8 +28,7 @@ def test_every_consumer_receives_every_change(server, tmp_path, mode):
     workload.write_text(f'recipe = "feed"\nconsumers = 3\nmulti-percent = 20\n{mode}\n')
     run = report(server, workload, *SHORT[:-4], "-d", "2s", "-t", 2, "--rate", 200)
     writes = {name: run["operations"][name]["response"]["ops"] for name in ("set", "multi")}
-    # The report counts a write that a busy machine left unsent as a set.
-    assert run["events"] >= 3 * (writes["set"] - run["unsent"] + 3 * writes["multi"]) > 0
+    assert run["events"] >= 3 * (writes["set"] + 3 * writes["multi"]) > 0
     assert (run["disconnects"] > 0, run["catch_up_s"] is not None) == ("herd" in mode, "catch-up" in mode)
 
 

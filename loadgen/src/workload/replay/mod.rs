@@ -15,7 +15,7 @@ use super::op_sender::{Filler, OpSender, SentOps, op_type, results};
 use super::{ConnectionHandle, Ledger, NextOperation, Workload};
 use crate::operation::{OpTiming, Reply};
 use crate::pace::Pace;
-use crate::stats::{Comparison, Op, Violation, ViolationKind};
+use crate::stats::{Comparison, Violation, ViolationKind};
 use crate::trace::{Form, KeeperFeatures, SEQUENCE_DIGITS, TraceFile, TraceRequest};
 use copy::TraceCopy;
 use difference::difference;
@@ -442,10 +442,6 @@ impl Workload for Replay {
         self.read_error
             .as_ref()
             .map(|error| Violation::new(ViolationKind::Recording, error))
-    }
-
-    fn default_op(&self) -> Op {
-        Op::Get
     }
 
     fn ledger(self) -> Ledger {
