@@ -39,13 +39,14 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    /// Parses the command line, warns of flags without an effect, and loads the TLS files.
+    /// Parses the command line, rejects flags without an effect, and loads the TLS files.
     pub(crate) fn read() -> Result<Arguments, String> {
         let matches = with_headings(Arguments::command()).get_matches();
         let mut arguments =
             Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-        for warning in crate::unused_flags::warnings(&Arguments::command(), &matches) {
-            crate::output::warn(warning);
+        let unused = crate::unused_flags::unused(&Arguments::command(), &matches);
+        if !unused.is_empty() {
+            return Err(format!("{}; remove such flags", unused.join(", ")));
         }
         // Each side of a comparison has its own servers, and so its own credentials.
         let is_comparison = matches!(arguments.command, Some(Command::Compare(_)));
@@ -387,8 +388,8 @@ pub(crate) struct TargetArgs {
     /// Report the CPU time and memory of this server process. Can be repeated.
     #[arg(long = "server-pid", value_name = "PID")]
     pub server_pids: Vec<u32>,
-    /// Report the values of this /metrics endpoint along with those of mntr. Can be repeated.
-    /// Falconer's admin port is found without it.
+    /// Read this /metrics endpoint instead of the admin ports of Falconer's servers. Can be
+    /// repeated.
     #[arg(long, value_name = "HOST:PORT")]
     pub metrics: Vec<Server>,
     /// Measure durable writes in this directory on the server's disk for two seconds before the

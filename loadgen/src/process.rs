@@ -6,7 +6,7 @@
 use crate::cpu_times::{CpuTime, CpuTimes, TICK_NS};
 use crate::security::Security;
 use crate::server::Server;
-use crate::server_metrics::{self, ServerMetrics};
+use crate::server_metrics::{self, MetricsPage, ServerMetrics};
 use procfs::process::{Process, Schedstat};
 use procfs::{FromRead, ProcError};
 use std::collections::{BTreeMap, BTreeSet};
@@ -128,7 +128,7 @@ pub(crate) fn thread_run_wait_ns() -> Option<(u64, u64)> {
 pub(crate) struct ProcessMonitor {
     pub servers: Vec<u32>,
     pub mntr: Vec<Server>,
-    pub pages: Vec<Server>,
+    pub pages: Vec<MetricsPage>,
     /// TLS settings for `mntr`.
     pub security: Security,
 }
@@ -169,7 +169,7 @@ impl ProcessMonitor {
         let of_pages = self
             .pages
             .iter()
-            .map(|page| (format!("{page}/metrics"), server_metrics::from_http(page)));
+            .map(|page| (format!("{}/metrics", page.server), page.read()));
         let metrics = from_mntr
             .chain(of_pages)
             .filter(|(_, metrics)| !metrics.is_empty())

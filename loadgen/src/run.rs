@@ -7,6 +7,7 @@ use crate::pace::Pace;
 use crate::plan::{PlanError, RunObserver, RunPlan};
 use crate::progress::ProgressDisplay;
 use crate::report::{JVM_WARM_UP, JointRun, MemoryUnit, ReplaySummary, Report, RunEnvironment};
+use crate::server_metrics::MetricsPage;
 use crate::spec::{Recipe, WorkloadSpec};
 use std::sync::atomic::AtomicBool;
 
@@ -14,7 +15,7 @@ pub(crate) fn environment(target: &TargetArgs, seed: u64) -> Result<RunEnvironme
     for page in target
         .metrics
         .iter()
-        .filter(|page| crate::server_metrics::from_http(page).is_empty())
+        .filter(|page| MetricsPage::plain(page).read().is_empty())
     {
         crate::output::warn(format_args!(
             "--metrics: http://{page}/metrics returns no metrics, so the report may lack them"

@@ -5,9 +5,11 @@ use crate::security::Security;
 use crate::server::Server;
 use falconer_client::blocking::four_letters;
 use falconer_client::blocking::http::HttpTarget;
+use rustls::ClientConfig;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
 use std::time::Duration;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -30,17 +32,30 @@ pub(crate) fn from_mntr(server: &Server, security: &Security) -> ServerMetrics {
     parse(&four_letters(server, security, "mntr").unwrap_or_default())
 }
 
-/// Returns the metrics of a `/metrics` endpoint, with labels as part of the names; empty if they
-/// are unavailable.
-pub(crate) fn from_http(server: &Server) -> ServerMetrics {
-    parse(&http_get(server, "/metrics").unwrap_or_default())
+/// An HTTP server that has `/metrics`.
+pub(crate) struct MetricsPage {
+    pub server: Server,
+    /// The settings for HTTPS, and the name that the certificate must have.
+    tls: Option<(Arc<ClientConfig>, String)>,
 }
 
-fn http_get(server: &Server, path: &str) -> Option<String> {
+impl MetricsPage {
+    pub(crate) fn plain(server: &Server) -> MetricsPage {
+        let server = server.clone();
+        MetricsPage { server, tls: None }
+    }
+
+    /// Returns the metrics, with labels as part of the names; empty if they are unavailable.
+    pub(crate) fn read(&self) -> ServerMetrics {
+        parse(&http_get(self, "/metrics").unwrap_or_default())
+    }
+}
+
+fn http_get(page: &MetricsPage, path: &str) -> Option<String> {
     let target = HttpTarget {
-        socket: server.address,
-        host: &server.to_string(),
-        tls: None,
+        socket: page.server.address,
+        host: &page.server.name(),
+        tls: page.tls.as_ref(),
         connect_timeout: RESPONSE_TIMEOUT,
         response_timeout: RESPONSE_TIMEOUT,
         stall_timeout: RESPONSE_TIMEOUT,
@@ -54,7 +69,7 @@ fn http_get(server: &Server, path: &str) -> Option<String> {
 
 /// Returns the admin port of a Falconer server that does not allow `mntr`. It is on the same host,
 /// and must prove to be the same process.
-pub(crate) fn find_metrics_page(server: &Server, security: &Security) -> Option<Server> {
+pub(crate) fn find_metrics_page(server: &Server, security: &Security) -> Option<MetricsPage> {
     // ZooKeeper logs an error for a command that it does not know.
     if !from_mntr(server, security).is_empty()
         || !four_letters(server, security, "srvr")?.contains("falconer")
@@ -66,9 +81,14 @@ pub(crate) fn find_metrics_page(server: &Server, security: &Security) -> Option<
     if !bound.ip().is_unspecified() && bound.ip() != server.address.ip() {
         return None;
     }
-    let page = Server {
-        address: SocketAddr::new(server.address.ip(), bound.port()),
-        ..server.clone()
+    let has_https = status["admin"]["https"] == true;
+    let tls = security.tls.clone().filter(|_| has_https);
+    let page = MetricsPage {
+        server: Server {
+            address: SocketAddr::new(server.address.ip(), bound.port()),
+            ..server.clone()
+        },
+        tls: tls.map(|config| (config, server.host.clone())),
     };
     let theirs: Value = serde_json::from_str(&http_get(&page, "/statusz")?).ok()?;
     (theirs["instance_id"].as_str()? == status["instance_id"]).then_some(page)

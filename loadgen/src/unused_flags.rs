@@ -1,5 +1,5 @@
-//! Finds the flags that a command accepts but cannot use. Earlier releases accepted them, so they
-//! cause a warning and not an error.
+//! Finds the flags that a command parses but cannot use. Each is an error, because the run would
+//! not be the one that the user has asked for.
 
 use crate::trace::TraceFile;
 use clap::ArgMatches;
@@ -55,7 +55,7 @@ pub(crate) const NOT_FOR_TRACES: &[&str] = &[
     "seed",
     "skip_final_check",
 ];
-const RULES: [Rule; 16] = [
+const RULES: &[Rule] = &[
     Rule {
         commands: &["", "replay", "compare"],
         flags: &["duration"],
@@ -145,9 +145,9 @@ const RULES: [Rule; 16] = [
     },
 ];
 
-/// Returns a warning for each flag without an effect. `matches` is the result of parsing with
+/// Returns a message for each flag without an effect. `matches` is the result of parsing with
 /// `program`.
-pub(crate) fn warnings(program: &clap::Command, matches: &ArgMatches) -> Vec<String> {
+pub(crate) fn unused(program: &clap::Command, matches: &ArgMatches) -> Vec<String> {
     let (name, matches) = matches.subcommand().unwrap_or(("", matches));
     let command = program.find_subcommand(name).unwrap_or(program);
     let is_given = |id: &&str| matches.value_source(id) == Some(ValueSource::CommandLine);
@@ -167,7 +167,7 @@ pub(crate) fn warnings(program: &clap::Command, matches: &ArgMatches) -> Vec<Str
         .map(|word| TraceFile::is_compressed(word.as_ref()))
         .collect();
     let has_trace = name == "replay" || traces.contains(&true);
-    let mut warnings = Vec::new();
+    let mut messages = Vec::new();
     for rule in RULES.iter().filter(|rule| rule.commands.contains(&name)) {
         let reason = match &rule.condition {
             Condition::Always => format!("on `{name}`"),
@@ -191,7 +191,7 @@ pub(crate) fn warnings(program: &clap::Command, matches: &ArgMatches) -> Vec<Str
             }
             _ => continue,
         };
-        warnings.extend(
+        messages.extend(
             rule.flags
                 .iter()
                 .copied()
@@ -199,7 +199,7 @@ pub(crate) fn warnings(program: &clap::Command, matches: &ArgMatches) -> Vec<Str
                 .map(|id| format!("{} has no effect {reason}", flag(&id))),
         );
     }
-    warnings
+    messages
 }
 
 #[cfg(test)]
@@ -266,10 +266,7 @@ mod tests {
                 .split(' ')
                 .map(|word| if word == "TRACE" { trace } else { word });
             let matches = Arguments::command().get_matches_from(["x"].into_iter().chain(words));
-            assert_eq!(
-                warnings(&Arguments::command(), &matches).join("; "),
-                expected
-            );
+            assert_eq!(unused(&Arguments::command(), &matches).join("; "), expected);
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::pace::Pace;
 use crate::process::ProcessMonitor;
 use crate::progress::ProgressDisplay;
 use crate::server::Server;
-use crate::server_metrics::find_metrics_page;
+use crate::server_metrics::{MetricsPage, find_metrics_page};
 use crate::spec::{Recipe, WorkloadSpec};
 use crate::stats::{Violation, ViolationKind};
 use crate::trace::StartNode;
@@ -679,7 +679,7 @@ impl<'a> RunPlan<'a> {
                     .filter_map(|server| find_metrics_page(server, &self.target.security))
                     .collect()
             } else {
-                self.target.metrics.clone()
+                self.target.metrics.iter().map(MetricsPage::plain).collect()
             },
             security: self.target.security.clone(),
         }
@@ -807,10 +807,10 @@ pub(crate) fn fill(
         limit: options.target.limit,
     };
     let servers = options.target.server_pids.clone();
-    let pages = options.target.metrics.clone();
+    let pages = options.target.metrics.iter().map(MetricsPage::plain);
     let monitor = ProcessMonitor {
         servers,
-        pages,
+        pages: pages.collect(),
         ..ProcessMonitor::default()
     };
     observer

@@ -90,7 +90,9 @@ pub(crate) fn threads(endpoints: &BTreeMap<String, MetricPairs>) -> Vec<ThreadUt
 }
 
 /// Returns the busiest log. ZooKeeper has the same metrics.
-pub(crate) fn busiest_log(endpoints: &BTreeMap<String, MetricPairs>) -> Option<LogUtilization> {
+pub(crate) fn busiest_log<'a>(
+    endpoints: impl IntoIterator<Item = (&'a String, &'a MetricPairs)>,
+) -> Option<LogUtilization> {
     let log = |(server, metrics): (&String, &MetricPairs)| {
         let busy_ms = growth(metrics, ["zk_sum_fsynctime", "fsynctime_sum"])?;
         let writes = growth(metrics, ["zk_cnt_fsynctime", "fsynctime_count"])
@@ -103,7 +105,7 @@ pub(crate) fn busiest_log(endpoints: &BTreeMap<String, MetricPairs>) -> Option<L
         })
     };
     endpoints
-        .iter()
+        .into_iter()
         .filter_map(log)
         .max_by(|a, b| a.busy_percent.total_cmp(&b.busy_percent))
 }
@@ -130,6 +132,32 @@ impl Report {
                 ..Default::default()
             })
             .collect()
+    }
+
+    /// Describes the busiest threads and the log: the leader's, if one server led at both ends of
+    /// the run.
+    pub(super) fn utilization_text(&self, threads_max: usize) -> String {
+        let mut threads = self.request_threads();
+        let mut log = self.server_log.clone();
+        // Only a leader reports its followers.
+        let names = ["zk_synced_followers", "synced_followers"];
+        let leads = |metrics: &MetricPairs| names.iter().any(|name| metrics.contains_key(*name));
+        let leader = self.server_figures.iter().find(|(_, all)| leads(all));
+        if let Some((endpoint, _)) = leader {
+            threads.retain(|thread| thread.server == address_of(endpoint));
+            log = busiest_log(leader);
+        }
+        let label = |thread: &ThreadUtilization| match leader {
+            Some(_) => thread.name.clone(),
+            None => self.thread_label(thread),
+        };
+        let load = |thread| format!("{} {:.0} %", label(thread), thread.percent());
+        let mut loads: Vec<String> = threads.iter().take(threads_max).map(load).collect();
+        loads.extend(log.map(|log| format!("log writes {:.0} %", log.busy_percent)));
+        match leader.filter(|_| !loads.is_empty()) {
+            Some((endpoint, _)) => format!("leader {}: {}", address_of(endpoint), loads.join(", ")),
+            None => loads.join(", "),
+        }
     }
 
     /// Names a thread, and its server if several were measured.

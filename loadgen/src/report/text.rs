@@ -339,21 +339,9 @@ fn resource_lines(f: &mut String, report: &Report) {
             .collect();
         let _ = writeln!(f, "  by thread    {} us/op", busiest.join(", "));
     }
-    let threads = report.request_threads();
-    let loads = threads
-        .iter()
-        .take(THREADS_MAX)
-        .map(|thread| format!("{} {:.0} %", report.thread_label(thread), thread.percent()));
-    let loads: Vec<String> = loads
-        .chain(
-            report
-                .server_log
-                .iter()
-                .map(|log| format!("log writes {:.0} %", log.busy_percent)),
-        )
-        .collect();
+    let loads = report.utilization_text(THREADS_MAX);
     if !loads.is_empty() {
-        let _ = writeln!(f, "  utilization  {}", loads.join(", "));
+        let _ = writeln!(f, "  utilization  {loads}");
     }
     if let (Some(per_op), Some(per_s)) = (
         report.server_disk_bytes_per_op,

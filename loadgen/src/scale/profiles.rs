@@ -79,7 +79,7 @@ pub(super) fn runs_max(ceilings: &[Ceiling], named: &[Profile], rounds: u32) -> 
 }
 
 /// Returns a result for each of the `named` profiles at each load. Without any, it returns one for
-/// each shipped profile with which the server starts.
+/// each shipped profile.
 pub(super) fn compare(
     ceilings: &[Ceiling],
     named: &[Profile],
@@ -111,11 +111,7 @@ fn try_shipped(
     let profiles = Profile::promising();
     let mut results = Vec::new();
     for profile in &profiles {
-        let (trial, (default, changed)) = match most_promising(ceilings, profile, measure) {
-            // An older server may lack a setting of the profile.
-            Err(PlanError::ServerStart(_)) => continue,
-            found => found?,
-        };
+        let (trial, (default, changed)) = most_promising(ceilings, profile, measure)?;
         results.push(if changed.ops_per_s >= GAIN_MIN * default.ops_per_s {
             let rounds = alternate(&trial, rounds, measure)?;
             ProfileResult::of(profile, trial, &rounds, profiles.len())

@@ -90,7 +90,13 @@ impl<'a> Runner<'a> {
             outstanding: Some(trial.load.outstanding),
             ..self.flags.clone()
         };
-        let server = self.bench.start(&trial.settings)?;
+        let name_settings = |error| match error {
+            PlanError::ServerStart(why) if !trial.label.is_empty() => {
+                PlanError::ServerStart(format!("with {}: {why}", trial.label))
+            }
+            error => error,
+        };
+        let server = self.bench.start(&trial.settings).map_err(name_settings)?;
         let report = self
             .bench
             .run(&server, &(name.clone(), spec), &flags, None)?;

@@ -1,5 +1,7 @@
 """The load generator logs in as `falconer` does, but only with what its command names."""
 
+import re
+
 import pytest
 import servers
 from command_line import connected
@@ -63,5 +65,7 @@ def test_the_command_of_the_tuning_page_runs_on_the_secured_ensemble():
         site.deploy()
         assert "If its port requires TLS" in site.run("ops", f"falconer-loadgen write --server {HOSTS}", code=2)
         text = site.run("ops", f"{block.text.strip()} -k 100 -w 0 -d 1")
-        assert "errors       0" in text and "utilization" in text
+        assert "errors       0" in text and "--metrics" not in block.text
+        leader = re.search(r"(zk\d)\S* .*leader", site.run("ops", "falconer status"))[1]
+        assert re.search(rf"utilization  leader {leader}:8080: .*shard-0 \d+ %.*log writes", text), text
         assert site.run("ops", "falconer ls /").split() == ["app", "zookeeper"]

@@ -104,3 +104,14 @@ def test_a_stall_at_the_end_is_in_the_last_row(make_server, tmp_path, loop):
         server.child.send_signal(signal.SIGCONT)
     rows = list(csv.DictReader((tmp_path / "csv").read_text().splitlines()))
     assert len(rows) == 2 and float(rows[-1]["max_us"]) >= 2_900_000
+
+
+@pytest.mark.slow
+@pytest.mark.time_limit(180)
+def test_scale_fails_if_a_shipped_profile_does_not_start(tmp_path):
+    binary = tmp_path / "falconer"
+    refusal = 'for word; do test -f "$word" && grep -q wake_window_us "$word" && exit 1; done'
+    binary.write_text(f'#!/bin/sh\n{refusal}\nexec {servers.BINARY} "$@"\n')
+    binary.chmod(0o755)
+    text = loadgen("scale", "read", "--rounds", 1, "--falconer", binary, "--dir", tmp_path, *TINY, status=2)
+    assert "the server did not start: with profile throughput" in text

@@ -143,8 +143,10 @@ def test_a_search_rates_the_end_of_a_trace_too(server, tmp_path):
 
     trace = made_trace(tmp_path / "trace", [request(1000 * ms, "get") for ms in range(20)] + [request(20_000, "set")])
     with faulty(server.port, slow_writes) as address:
-        text = loadgen("replay", trace, "--find-max", "max<90ms", "-d", "1ms", "-w", 0, "--server", address, status=2)
-    assert "no rate met the conditions" in text and "--duration has no effect" in text
+        search = ["replay", trace, "--find-max", "max<90ms", "-w", 0, "--server", address]
+        assert "no rate met the conditions" in loadgen(*search, status=2)
+        text = loadgen(*search, "-d", "1ms", status=2)
+    assert "--duration has no effect" in text and "no rate" not in text
 
 
 def test_the_sessions_of_one_copy_are_spread_over_the_servers(tmp_path):
