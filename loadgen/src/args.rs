@@ -548,7 +548,7 @@ pub(crate) struct OutputArgs {
     /// Write an HTML report with charts.
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
-    /// Exit with status 3 unless all conditions hold, such as 'p99<5ms,errors=0,worst>0.8*mean'.
+    /// Exit with status 3 unless all conditions hold, such as 'set.p99<5ms,errors=0,worst>0.8*mean'.
     #[arg(long = "assert", value_name = "CONDITIONS")]
     pub gates: Option<Gates>,
     /// Exit with status 3 if the results are worse than this saved report (--save).

@@ -1,5 +1,5 @@
-//! Pass/fail conditions on a report, such as `p99<5ms,errors=0,worst>0.8*mean`, and comparison with
-//! a baseline.
+//! Pass/fail conditions on a report, such as `set.p99<5ms,errors=0,worst>0.8*mean`, and comparison
+//! with a baseline.
 //!
 //! An assertion always fails if the load generator was the bottleneck.
 
@@ -9,14 +9,10 @@ use falconer_host::duration::parse_duration;
 use std::str::FromStr;
 
 /// The quantity that a condition tests. Times are in microseconds and rates are per second.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 enum GateField {
-    P50,
-    P90,
-    P99,
-    P999,
-    P9999,
-    Max,
+    /// A quantile of the latencies with this name in [`Report::histograms`].
+    Latency(String, f64),
     Stall,
     Ops,
     /// Operations in the worst second.
@@ -25,45 +21,31 @@ enum GateField {
     Unsent,
 }
 
-const FIELDS: [(&str, GateField); 12] = [
-    ("p50", GateField::P50),
-    ("p90", GateField::P90),
-    ("p99", GateField::P99),
-    ("p99.9", GateField::P999),
-    ("p999", GateField::P999),
-    ("p99.99", GateField::P9999),
-    ("max", GateField::Max),
-    ("stall", GateField::Stall),
-    ("ops", GateField::Ops),
-    ("worst", GateField::Worst),
-    ("errors", GateField::Errors),
-    ("unsent", GateField::Unsent),
-];
-
 impl GateField {
-    fn is_time(self) -> bool {
-        matches!(
-            self,
-            GateField::P50
-                | GateField::P90
-                | GateField::P99
-                | GateField::P999
-                | GateField::P9999
-                | GateField::Max
-                | GateField::Stall
-        )
+    fn parse(text: &str) -> Option<GateField> {
+        let named = |(name, rank): (&str, &str)| Some((name.into(), quantile(rank)?));
+        Some(match text {
+            "stall" => GateField::Stall,
+            "ops" => GateField::Ops,
+            "worst" => GateField::Worst,
+            "errors" => GateField::Errors,
+            "unsent" => GateField::Unsent,
+            _ => {
+                let (name, quantile) =
+                    named(("all", text)).or(text.split_once('.').and_then(named))?;
+                GateField::Latency(name, quantile)
+            }
+        })
+    }
+
+    fn is_time(&self) -> bool {
+        matches!(self, GateField::Latency(..) | GateField::Stall)
     }
 
     /// Returns the quantity's value in `report`, if it has one.
-    fn of(self, report: &Report) -> Option<f64> {
-        let all = report.all.as_ref();
+    fn of(&self, report: &Report) -> Option<f64> {
         match self {
-            GateField::P50 => all.map(|all| all.p50_us),
-            GateField::P90 => all.map(|all| all.p90_us),
-            GateField::P99 => all.map(|all| all.p99_us),
-            GateField::P999 => all.map(|all| all.p999_us),
-            GateField::P9999 => all.map(|all| all.p9999_us),
-            GateField::Max => all.map(|all| all.max_us),
+            GateField::Latency(name, quantile) => report.latency_us(name, *quantile),
             GateField::Stall => Some(report.longest_stall_ms * 1000.0),
             GateField::Ops => Some(report.ops_per_s),
             GateField::Worst => report.worst_second_ops.map(|ops| ops as f64),
@@ -71,6 +53,16 @@ impl GateField {
             GateField::Unsent => Some(report.unsent as f64),
         }
     }
+}
+
+/// Parses `max` or a percentile such as `p99.95`.
+fn quantile(text: &str) -> Option<f64> {
+    let percent: f64 = match text {
+        "max" => 100.0,
+        "p999" => 99.9,
+        _ => text.strip_prefix('p')?.parse().ok()?,
+    };
+    (percent > 0.0 && percent <= 100.0).then_some(percent / 100.0)
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -125,13 +117,12 @@ fn parse_gate(text: &str) -> Result<Gate, String> {
     let name = text[..at].trim();
     let relation = text.as_bytes()[at] as char;
     let value = text[at + 1..].trim();
-    let Some((_, field)) = FIELDS.iter().find(|(known, _)| *known == name) else {
-        let known: Vec<&str> = FIELDS.iter().map(|(known, _)| *known).collect();
-        return Err(format!(
-            "unknown quantity {name:?}: expected one of {}",
-            known.join(", ")
-        ));
-    };
+    let field = GateField::parse(name).ok_or_else(|| {
+        format!(
+            "unknown quantity {name:?}: expected a latency such as p99.9, max or set.p99, or one \
+             of stall, ops, worst, errors, unsent"
+        )
+    })?;
     let limit = match value.strip_suffix("*mean") {
         Some(factor) if matches!(field, GateField::Worst) => GateLimit::OfMean(count(factor)?),
         _ if field.is_time() && value.ends_with('s') => {
@@ -146,7 +137,7 @@ fn parse_gate(text: &str) -> Result<Gate, String> {
     };
     Ok(Gate {
         text: text.into(),
-        field: *field,
+        field,
         relation,
         limit,
     })
@@ -159,6 +150,12 @@ impl Gates {
             .iter()
             .filter_map(|gate| gate.failures(report))
             .collect()
+    }
+
+    /// Returns a message for the first condition on something that the run has not measured.
+    pub(crate) fn unmeasured(&self, report: &Report) -> Option<String> {
+        let gate = self.0.iter().find(|gate| gate.field.of(report).is_none())?;
+        gate.failures(report)
     }
 
     /// Like [`Gates::unmet`], but an invalid run fails too.
@@ -185,7 +182,12 @@ impl Gates {
 impl Gate {
     fn failures(&self, report: &Report) -> Option<String> {
         let Some(value) = self.field.of(report) else {
-            return Some(format!("{}: not measured in this run", self.text));
+            let names: Vec<&str> = report.histograms.keys().map(String::as_str).collect();
+            return Some(format!(
+                "{}: not measured in this run, which has latencies for {}",
+                self.text,
+                names.join(", ")
+            ));
         };
         let limit = match self.limit {
             GateLimit::Value(limit) => limit,
@@ -232,18 +234,10 @@ pub(crate) fn regressions(report: &Report, baseline: &Report, tolerance: f64) ->
         Some(baseline.ops_per_s),
         true,
     );
-    compare_field(
-        "p50 in us",
-        GateField::P50.of(report),
-        GateField::P50.of(baseline),
-        false,
-    );
-    compare_field(
-        "p99 in us",
-        GateField::P99.of(report),
-        GateField::P99.of(baseline),
-        false,
-    );
+    if let (Some(now), Some(before)) = (&report.all, &baseline.all) {
+        compare_field("p50 in us", Some(now.p50_us), Some(before.p50_us), false);
+        compare_field("p99 in us", Some(now.p99_us), Some(before.p99_us), false);
+    }
     compare_field(
         "server CPU in us/op",
         report.server_cpu_us_per_op,
@@ -262,20 +256,18 @@ pub(crate) fn regressions(report: &Report, baseline: &Report, tolerance: f64) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::LatencySummary;
+    use crate::stats::Op;
 
     fn report() -> Report {
-        let all = LatencySummary {
-            p50_us: 100.0,
-            p99_us: 4000.0,
-            p999_us: 9000.0,
-            ..LatencySummary::default()
-        };
+        let operations = [
+            (Op::Get, 980, 100.0),
+            (Op::Set, 15, 4000.0),
+            (Op::Set, 5, 9000.0),
+        ];
         Report {
             ops_per_s: 1000.0,
             worst_second_ops: Some(850),
-            all: Some(all),
-            ..Report::default()
+            ..Report::with_latencies(&operations)
         }
     }
 
@@ -299,8 +291,37 @@ mod tests {
                 .len(),
             1
         );
-        for bad in ["", "p99", "p98<5ms", "p99<5", "ops<x", "errors=0,"] {
+        for bad in [
+            "",
+            "p99",
+            "p101<5ms",
+            "set.ops<5",
+            "p99<5",
+            "ops<x",
+            "errors=0,",
+        ] {
             assert!(bad.parse::<Gates>().is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_condition_may_name_an_operation_and_any_percentile() {
+        assert_eq!(
+            failures("p97.5<1ms,get.max<1ms,read.p99<1ms,set.p70<5ms"),
+            0
+        );
+        assert_eq!(
+            failures("p98.5<1ms,set.p50<1ms,write.p99<5ms,list.p99<1s"),
+            4
+        );
+    }
+
+    #[test]
+    fn unsent_operations_count_against_every_name_and_never_for_it() {
+        for (set_us, unsent_us) in [(100.0, 9000.0), (9000.0, 100.0)] {
+            let report =
+                Report::with_latencies(&[(Op::Set, 1, set_us), (Op::Unsent, 9, unsent_us)]);
+            assert!(report.latency_us("set", 0.5).unwrap() >= 9000.0);
         }
     }
 

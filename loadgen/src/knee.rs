@@ -18,6 +18,8 @@ const HALVINGS: usize = 4;
 /// Retries of a run in which the generator was the bottleneck. Such a run does not measure the
 /// server.
 const INVALID_MAX: usize = 2;
+/// A run of this many operations shows which kinds a workload has.
+const TELLING_OPS: u64 = 100;
 
 /// Runs the search. Returns the report of the highest sustained rate, with the whole load-latency
 /// curve.
@@ -102,6 +104,13 @@ fn test_rate(
     let mut failed = 0;
     loop {
         let report = run_until_valid(rate, gates, run)?;
+        // A lower rate would measure even less, so the search could only fail after many runs.
+        if let Some(why) = gates
+            .unmeasured(&report)
+            .filter(|_| report.ops >= TELLING_OPS)
+        {
+            return Err(PlanError::Refused(why));
+        }
         let why = failure_reasons(rate, gates, &report);
         *if why.is_empty() {
             &mut held
@@ -159,22 +168,20 @@ fn failure_reasons(rate: f64, gates: &Gates, report: &Report) -> String {
 mod tests {
     use super::*;
     use crate::coordinator::RunError;
-    use crate::report::LatencySummary;
+    use crate::stats::Op;
 
     /// Models a server with a capacity of 10,000 ops/s, whose latency grows as the load approaches
     /// it.
     fn server(rate: f64) -> Report {
-        let ops_per_s = rate.min(10_000.0);
-        let p99_us = 500.0 / (1.0 - (rate / 10_000.0).min(0.999));
-        let all = LatencySummary {
-            p99_us,
-            ..LatencySummary::default()
-        };
+        stalling_server(rate, 0.0)
+    }
+
+    fn stalling_server(rate: f64, stall_us: f64) -> Report {
+        let p99_us = stall_us + 500.0 / (1.0 - (rate / 10_000.0).min(0.999));
         Report {
-            ops_per_s,
-            all: Some(all),
+            ops_per_s: rate.min(10_000.0),
             unsent: u64::from(rate > 10_000.0),
-            ..Report::default()
+            ..Report::with_latencies(&[(Op::Get, 1, p99_us)])
         }
     }
 
@@ -223,9 +230,7 @@ mod tests {
             runs += 1;
             // At most one stall in any three runs.
             let stall = if runs % 3 == 1 { 100_000.0 } else { 0.0 };
-            let mut report = server(rate);
-            report.all.as_mut().unwrap().p99_us += stall;
-            Ok(report)
+            Ok(stalling_server(rate, stall))
         });
         assert!((6900.0..7500.0).contains(&report.unwrap().ops_per_s));
     }
@@ -236,14 +241,11 @@ mod tests {
         let mut runs = 0;
         let report = find_max(FIRST_RATE, &gates, |rate| {
             runs += 1;
-            let mut report = server(rate);
-            if runs % 3 != 0 {
-                report
-                    .generator
-                    .invalid
-                    .push("a thread ran out of time".into());
-                report.all.as_mut().unwrap().p99_us += 5000.0;
+            if runs % 3 == 0 {
+                return Ok(server(rate));
             }
+            let mut report = stalling_server(rate, 5000.0);
+            report.generator.invalid.push("it ran out of time".into());
             Ok(report)
         });
         assert!((6900.0..7500.0).contains(&report.unwrap().ops_per_s));

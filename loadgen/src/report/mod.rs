@@ -199,6 +199,9 @@ pub(crate) struct Report {
     pub write: Option<LatencySummary>,
     pub operations: BTreeMap<String, OpReport>,
     pub servers: BTreeMap<String, LatencySummary>,
+    /// Response times by the names that a condition can use. A saved report lacks them.
+    #[serde(skip)]
+    pub histograms: BTreeMap<String, Latencies>,
     /// Operations in the slowest full second, and the number of full seconds below half the mean.
     pub worst_second_ops: Option<u64>,
     pub slow_seconds: u32,
@@ -399,10 +402,21 @@ impl Report {
     /// Summarises the histograms. `servers` names those of `tally.servers`.
     fn set_latencies(&mut self, tally: &Tally, servers: &[String]) {
         let all = tally.times(|_| true);
+        let read = tally.times(Op::is_read).response;
+        let write = tally.times(Op::is_write).response;
         self.all = LatencySummary::of(&all.response);
         self.service = LatencySummary::of(&all.service);
-        self.read = LatencySummary::of(&tally.times(Op::is_read).response);
-        self.write = LatencySummary::of(&tally.times(Op::is_write).response);
+        self.read = LatencySummary::of(&read);
+        self.write = LatencySummary::of(&write);
+        let each = tally
+            .ops
+            .iter()
+            .map(|(op, times)| (op.name(), &times.response));
+        self.histograms = each
+            .chain([("all", &all.response), ("read", &read), ("write", &write)])
+            .filter(|(_, histogram)| !histogram.is_empty())
+            .map(|(name, histogram)| (name.into(), histogram.clone()))
+            .collect();
         self.operations = tally
             .ops
             .iter()
@@ -416,6 +430,37 @@ impl Report {
         self.servers = by_server
             .filter_map(|(name, latencies)| Some((name.clone(), LatencySummary::of(latencies)?)))
             .collect();
+    }
+
+    /// Returns a quantile of the response times with this name.
+    pub(crate) fn latency_us(&self, name: &str, quantile: f64) -> Option<f64> {
+        let mut histogram = self.histograms.get(name)?.clone();
+        let answered_ns = histogram.value_at_quantile(quantile);
+        // An unsent operation might have been of this kind. It would have taken longer than it has
+        // waited, so it must not lower the result.
+        if let Some(unsent) = self
+            .histograms
+            .get(Op::Unsent.name())
+            .filter(|_| name != "all")
+        {
+            histogram.add(unsent).expect("same bounds");
+        }
+        Some(answered_ns.max(histogram.value_at_quantile(quantile)) as f64 / 1000.0)
+    }
+
+    /// Returns a report with, for each entry, that many operations of that many microseconds.
+    #[cfg(test)]
+    pub(crate) fn with_latencies(operations: &[(Op, u64, f64)]) -> Report {
+        let mut tally = Tally::new(0);
+        for (op, count, us) in operations {
+            let times = tally.ops.entry(*op).or_default();
+            times
+                .response
+                .saturating_record_n((us * 1000.0) as u64, *count);
+        }
+        let mut report = Report::default();
+        report.set_latencies(&tally, &[]);
+        report
     }
 
     fn count_of(&self, op: Op) -> u64 {

@@ -189,3 +189,11 @@ def test_an_outage_counts_as_one_lost_connection_per_client(make_server, tmp_pat
         finally:
             load.send_signal(signal.SIGINT)
         assert json.loads(load.communicate()[0])["disconnects"] == 4
+
+
+def test_an_objective_names_an_operation_also_across_generators(server):
+    load = ["mixed", *SHORT, "--server", server.hosts, "--generators", "a,b", "--launch", LOADGEN]
+    text = loadgen(*load, "--assert", "get.p99.95<100s,write.max<100s,set.p75<1us,sett.p99<100s", status=3)
+    assert re.findall(r"FAILED (\S+): (\w+)", text) == [("set.p75<1us", "measured"), ("sett.p99<100s", "not")]
+    search = ["read", *SHORT[:-4], "-d", 1, "--server", server.hosts, "--find-max", "set.p99<1s"]
+    assert "which has latencies for all, get, read" in loadgen(*search, status=2)
