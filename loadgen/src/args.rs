@@ -137,7 +137,7 @@ pub(crate) enum Command {
     Tune(TuneArgs),
     /// Start or restart Falconer and raise the load until it saturates. Report the highest rates,
     /// what limits them, and whether a profile or more shards help.
-    #[command(mut_args = local_load_arg)]
+    #[command(mut_args = local_load_arg, mut_arg("budget", |arg| arg.hide(true)))]
     Scale(ScaleArgs),
     /// Create many nodes in a two-level tree and keep them.
     Fill(FillOptions),
@@ -191,6 +191,7 @@ pub(crate) struct CompareArgs {
     #[arg(long, value_name = "NAME=COMMAND", value_parser = BackgroundCommand::parse)]
     pub during: Vec<BackgroundCommand>,
     /// Write an HTML report with each service's latency percentiles and each round's throughput.
+    /// With --find-max, it plots latency against rate.
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
     /// Print the ratios and the report of every run as one line of JSON.
@@ -281,9 +282,6 @@ pub(crate) struct TuneArgs {
     /// smaller gains.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(2..=100))]
     pub rounds: u32,
-    /// Aim to finish within this time, by testing fewer candidates.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
-    pub budget: Option<Duration>,
     #[command(flatten)]
     pub local: LocalArgs,
     #[command(flatten)]
@@ -510,6 +508,9 @@ pub(crate) struct LoadArgs {
     /// or at 1000. On a trace, it starts near the maximum speed, and each run replays all of it.
     #[arg(long, value_name = "CONDITIONS", conflicts_with_all = ["ops", "repeat"])]
     pub find_max: Option<Gates>,
+    /// Aim to finish a search within this time, by testing fewer rates or candidates.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub budget: Option<Duration>,
     /// Number of runs. Reports the run with the median throughput, and the range of all runs.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub repeat: u32,

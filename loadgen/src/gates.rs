@@ -167,15 +167,16 @@ impl Gates {
         failures
     }
 
-    /// Returns the latency limits to draw in a chart: label and microseconds.
-    pub(crate) fn times(&self) -> Vec<(String, f64)> {
-        let time = |gate: &Gate| match gate.limit {
-            GateLimit::Value(us) if gate.field.is_time() && gate.field != GateField::Stall => {
-                Some((gate.text.clone(), us))
+    /// Returns the conditions on latencies, for a chart: the text, the limit and the value in
+    /// `report`. The times are in microseconds.
+    pub(crate) fn latencies(&self, report: &Report) -> Vec<(String, f64, Option<f64>)> {
+        let latency = |gate: &Gate| match (&gate.field, gate.limit) {
+            (GateField::Latency(..), GateLimit::Value(us)) => {
+                Some((gate.text.clone(), us, gate.field.of(report)))
             }
             _ => None,
         };
-        self.0.iter().filter_map(time).collect()
+        self.0.iter().filter_map(latency).collect()
     }
 }
 

@@ -58,6 +58,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
             "reconnect",
             "at",
             "find_max",
+            "budget",
             "repeat",
             "keep",
             "skip_final_check",

@@ -47,10 +47,15 @@ pub(crate) fn find_max_above(
         let (report, why) = match test_rate(rate, gates, &mut run) {
             // Keep the best result found before the interrupt.
             Err(error) if error.is_interruption() && best.is_some() => break,
+            Err(error @ PlanError::OutOfBudget) => {
+                let (_, report) = best.as_mut().ok_or(PlanError::OutOfBudget)?;
+                report.ended_early = Some(format!("{error}, so a higher rate may hold"));
+                break;
+            }
             decided => decided?,
         };
         let interrupted = report.ended_early.is_some();
-        curve.push(CurvePoint::of(rate, why.clone(), &report));
+        curve.push(curve_point(rate, &why, gates, &report));
         if why.is_empty() {
             best = Some((rate, report))
         } else {
@@ -71,16 +76,35 @@ pub(crate) fn find_max_above(
     }
     curve.sort_by(|a, b| a.offered_per_s.total_cmp(&b.offered_per_s));
     match best {
-        Some((_, report)) => Ok(Report {
-            curve,
-            curve_limits: gates.times(),
-            curve_bottleneck,
-            ..report
-        }),
+        Some((_, report)) => {
+            let limits = gates.latencies(&report).into_iter();
+            Ok(Report {
+                curve,
+                curve_limits: limits.map(|(text, us, _)| (text, us)).collect(),
+                curve_bottleneck,
+                ..report
+            })
+        }
         None => {
             let (rate, why) = failed_at.unwrap_or_default();
             Err(PlanError::NoRate { rate, why })
         }
+    }
+}
+
+fn curve_point(offered_per_s: f64, why: &str, gates: &Gates, report: &Report) -> CurvePoint {
+    let all = report.all.clone().unwrap_or_default();
+    let conditions = gates.latencies(report).into_iter();
+    CurvePoint {
+        offered_per_s,
+        ops_per_s: report.ops_per_s,
+        p50_us: all.p50_us,
+        p99_us: all.p99_us,
+        p999_us: all.p999_us,
+        conditions_us: conditions
+            .filter_map(|(text, _, us)| Some((text, us?)))
+            .collect(),
+        why: why.into(),
     }
 }
 

@@ -83,7 +83,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 fn main() -> ExitCode {
     let status = run_command();
@@ -303,6 +303,7 @@ fn find_max(
     live: &mut ProgressDisplay,
     interrupted: &AtomicBool,
 ) -> Result<Report, PlanError> {
+    let started = Instant::now();
     let mut first = plan
         .schedule
         .as_ref()
@@ -320,7 +321,7 @@ fn find_max(
             ..plan.clone()
         };
         let report = run_once(name, &closed_loop, live, interrupted)?;
-        live.note(&format!("maximum speed: {}", report::one_line(&report)));
+        live.announce(&format!("maximum speed: {}", report::one_line(&report)));
         if !report.is_clean() || report.ended_early.is_some() {
             return Ok(report);
         }
@@ -333,7 +334,16 @@ fn find_max(
         );
     }
     let first = first.unwrap_or(knee::FIRST_RATE);
+    let mut run_time = Duration::ZERO;
     let at_rate = |rate| {
+        let before = started.elapsed();
+        if plan
+            .load
+            .budget
+            .is_some_and(|budget| before + run_time > budget)
+        {
+            return Err(PlanError::OutOfBudget);
+        }
         let schedule = Schedule {
             steps: vec![RateStep { rate, length: None }],
             arrivals: plan.load.arrivals,
@@ -347,7 +357,8 @@ fn find_max(
             live,
             interrupted,
         )?;
-        live.note(&format!(
+        run_time = started.elapsed() - before;
+        live.announce(&format!(
             "{rate:.0}/s offered: {}",
             report::one_line(&report)
         ));
@@ -423,6 +434,12 @@ fn compare_sides(
         .collect();
     let targets = options.sides.iter().map(|side| target_of(side, options));
     let targets = targets.collect::<Result<Vec<_>, _>>()?;
+    // Equal shares, because a side with more time could test more rates.
+    let searches = options.rounds * options.sides.len() as u32;
+    let load = args::LoadArgs {
+        budget: options.load.budget.map(|budget| budget / searches),
+        ..options.load.clone()
+    };
     for round in 0..options.rounds {
         // Alternate the order, since the second service may find the machine warmed up or
         // throttled.
@@ -439,7 +456,7 @@ fn compare_sides(
                 .map_err(PlanError::Refused)?;
             let plan = RunPlan {
                 actions: &actions,
-                ..RunPlan::new(&targets[at], &spec, &options.load)
+                ..RunPlan::new(&targets[at], &spec, &load)
             };
             let background = options
                 .during
@@ -449,6 +466,9 @@ fn compare_sides(
                 .map(BackgroundCommand::start)
                 .collect::<Result<Vec<_>, _>>()
                 .map_err(PlanError::Refused)?;
+            if load.find_max.is_some() {
+                live.announce(&format!("searching on {}, round {}", side.name, round + 1));
+            }
             let report = match measure(&name, plan, live, interrupted) {
                 // Report the rounds completed before the interrupt.
                 Err(error) if error.is_interruption() && round > 0 => return Ok(sides),

@@ -34,6 +34,7 @@ fn steps_text(done: u64, total: u64, left: Duration) -> String {
 
 /// The progress display.
 pub(crate) struct ProgressDisplay {
+    wanted: bool,
     shown: bool,
     has_rows: bool,
     /// The bar of the innermost work. It is hidden if there is none.
@@ -44,6 +45,7 @@ impl ProgressDisplay {
     /// `wanted` is false for quiet or JSON output.
     pub(crate) fn new(wanted: bool) -> ProgressDisplay {
         ProgressDisplay {
+            wanted,
             shown: wanted && std::io::stderr().is_terminal(),
             has_rows: false,
             bar: ProgressBar::hidden(),
@@ -91,7 +93,7 @@ impl ProgressDisplay {
     pub(crate) fn announce(&self, text: &str) {
         if self.shown {
             self.note(text)
-        } else {
+        } else if self.wanted {
             crate::output::warn(text)
         }
     }

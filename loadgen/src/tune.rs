@@ -342,7 +342,7 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
     }
     let run_time = started.elapsed();
     let minutes = |runs: u32| {
-        let time = (run_time * runs).min(options.budget.unwrap_or(Duration::MAX));
+        let time = (run_time * runs).min(load.budget.unwrap_or(Duration::MAX));
         time.as_secs().div_ceil(60)
     };
     let search_runs = 2 * RUNS_PER_RATING + candidates * RUNS_PER_REJECTION;
@@ -356,8 +356,7 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
     let rating_time = OnceCell::new();
     let has_time = |more: u32| {
         let rating_time = *rating_time.get_or_init(|| started.elapsed());
-        options
-            .budget
+        load.budget
             .is_none_or(|budget| started.elapsed() + rating_time * more <= budget)
     };
     let rate_min = match &workload.1.trace {

@@ -112,6 +112,11 @@ const RULES: &[Rule] = &[
         condition: Condition::With("ops"),
     },
     Rule {
+        commands: &["", "replay", "compare"],
+        flags: &["budget"],
+        condition: Condition::Without(&["find_max"]),
+    },
+    Rule {
         commands: REPORTING,
         flags: &["tolerance"],
         condition: Condition::Without(&["baseline"]),
@@ -128,7 +133,7 @@ const RULES: &[Rule] = &[
     },
     Rule {
         commands: &["scale"],
-        flags: &["arrivals", "spin"],
+        flags: &["arrivals", "spin", "budget"],
         condition: Condition::Always,
     },
     Rule {

@@ -59,6 +59,8 @@ pub(crate) enum PlanError {
     Prefill(String),
     #[error("no rate met the conditions; at {rate:.0}/s: {why}")]
     NoRate { rate: f64, why: String },
+    #[error("--budget ran out before the search had ended")]
+    OutOfBudget,
     #[error("the server did not start: {0}")]
     ServerStart(String),
     #[error("the server returned an incorrect result: {0}")]

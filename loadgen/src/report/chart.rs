@@ -117,6 +117,16 @@ impl PlotArea {
 }
 
 impl Chart<'_> {
+    pub(crate) fn new(lines: Vec<ChartSeries<'_>>, x: Axis, y: Axis) -> Chart<'_> {
+        Chart {
+            lines,
+            x,
+            y,
+            events: Vec::new(),
+            limits: Vec::new(),
+        }
+    }
+
     /// Renders the chart, or nothing if it has fewer than two points.
     pub(crate) fn svg(&self) -> Markup {
         let x = self.x.0;

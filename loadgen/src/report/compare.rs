@@ -204,12 +204,14 @@ pub(super) fn wrong_examples(sides: &[SideReports]) -> Vec<String> {
     sides.iter().flat_map(of_side).collect()
 }
 
-/// For a trace, returns how each side's results compare with it in all rounds, and how faithful it
-/// is.
-pub(super) fn replay_notes(sides: &[SideReports]) -> Vec<String> {
+/// Returns why a side's run ended early. For a trace, also returns how each side's results compare
+/// with it in all rounds, and how faithful it is.
+pub(super) fn notes(sides: &[SideReports]) -> Vec<String> {
     let mut notes = Vec::new();
     let mut trace = None;
     for side in sides {
+        let early = side.reports.iter().find_map(|run| run.ended_early.as_ref());
+        notes.extend(early.map(|why| format!("{} ended early: {why}.", side.name)));
         let mut replays = side
             .reports
             .iter()
@@ -361,7 +363,7 @@ pub(crate) fn text(sides: &[SideReports]) -> String {
     }
     format!(
         "{}\n\n{}\n{}",
-        [verdicts(sides), wrong_examples(sides), replay_notes(sides)]
+        [verdicts(sides), wrong_examples(sides), notes(sides)]
             .concat()
             .join("\n"),
         markdown_table(&rows(sides)),

@@ -3,7 +3,8 @@
 
 use super::chart::{Axis, Chart, ChartSeries, Scale, bars};
 use super::compare::{self, SideReports};
-use super::{Bottleneck, CurvePoint, Limit, Report, curve_rows, qualified, si, us_text};
+use super::curve::{objective_charts, series};
+use super::{Bottleneck, Limit, Report, curve_rows, qualified, si, us_text};
 use crate::coordinator::SecondStats;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
@@ -26,7 +27,7 @@ fn second_mark(second: f64) -> String {
 
 const SHARE: Axis = (Scale::Nines, us_mark);
 pub(crate) const LATENCY: Axis = (Scale::Log, us_mark);
-const COUNT: Axis = (Scale::Linear, si);
+pub(super) const COUNT: Axis = (Scale::Linear, si);
 const SECONDS: Axis = (Scale::Linear, second_mark);
 
 /// Renders the report of one run.
@@ -46,44 +47,15 @@ pub(crate) fn html(report: &Report) -> String {
     page(&report.scenario, body)
 }
 
-fn plain_chart(lines: Vec<ChartSeries<'_>>, x: Axis, y: Axis) -> Chart<'_> {
-    Chart {
-        lines,
-        x,
-        y,
-        events: Vec::new(),
-        limits: Vec::new(),
-    }
-}
-
 fn by_offered_rate(report: &Report) -> Markup {
-    let curve = |value: fn(&CurvePoint) -> f64| {
-        report
-            .curve
-            .iter()
-            .map(|point| (point.offered_per_s, value(point)))
-            .collect()
-    };
     let lines = vec![
-        ChartSeries {
-            name: "p50",
-            points: curve(|point| point.p50_us),
-        },
-        ChartSeries {
-            name: "p99",
-            points: curve(|point| point.p99_us),
-        },
-        ChartSeries {
-            name: "p99.9",
-            points: curve(|point| point.p999_us),
-        },
+        series("p50", report, |point| Some(point.p50_us)),
+        series("p99", report, |point| Some(point.p99_us)),
+        series("p99.9", report, |point| Some(point.p999_us)),
     ];
-    let chart = Chart {
-        limits: report.curve_limits.clone(),
-        ..plain_chart(lines, COUNT, LATENCY)
-    };
     html! {
-        (section("Latency by offered rate", &chart.svg()))
+        @if !report.curve_limits.is_empty() { (objective_charts(&[("measured", report)])) }
+        (section("Latency by offered rate", &Chart::new(lines, COUNT, LATENCY).svg()))
         (table_section("Rates tested", &curve_rows(report)))
     }
 }
@@ -111,7 +83,7 @@ fn latency_distribution(report: &Report) -> Markup {
         .map(|(upper_us, count)| (us_text(*upper_us), vec![100.0 * *count as f64 / total]))
         .collect();
     html! {
-        (section("Latency by percentile", &plain_chart(lines, SHARE, LATENCY).svg()))
+        (section("Latency by percentile", &Chart::new(lines, SHARE, LATENCY).svg()))
         (section("Latency histogram", &bars(&["operations"], &groups)))
     }
 }
@@ -227,7 +199,7 @@ fn over_time(report: &Report) -> Markup {
     let chart = |lines, y| {
         Chart {
             events: events.clone(),
-            ..plain_chart(lines, SECONDS, y)
+            ..Chart::new(lines, SECONDS, y)
         }
         .svg()
     };
@@ -373,7 +345,7 @@ pub(crate) fn compare_html(sides: &[SideReports]) -> String {
             name,
             points: below_all(&report.spectrum),
         });
-    let by_percentile = plain_chart(spectra.collect(), SHARE, LATENCY);
+    let by_percentile = Chart::new(spectra.collect(), SHARE, LATENCY);
     let names: Vec<&str> = sides.iter().map(|side| side.name.as_str()).collect();
     let groups: Vec<_> = compare::distribution(sides)
         .into_iter()
@@ -393,13 +365,15 @@ pub(crate) fn compare_html(sides: &[SideReports]) -> String {
             points: rounds(side),
         })
         .collect();
-    let by_round = plain_chart(lines, (Scale::Linear, whole_mark), COUNT);
+    let by_round = Chart::new(lines, (Scale::Linear, whole_mark), COUNT);
+    let searches: Vec<(&str, &Report)> = labels.iter().map(String::as_str).zip(&medians).collect();
     let title = title_of(sides);
     let body = html! {
         p.quiet { (title) }
         @for verdict in compare::verdicts(sides) { h1 { (verdict) } }
         (error_list(&compare::wrong_examples(sides)))
-        @for note in compare::replay_notes(sides) { p { (note) } }
+        @for note in compare::notes(sides) { p { (note) } }
+        (objective_charts(&searches))
         (section("Medians (min to max) and ratios (confidence interval)", &table(&rows)))
         (section(
             "Latency by percentile, in the round with the median throughput",
@@ -407,6 +381,9 @@ pub(crate) fn compare_html(sides: &[SideReports]) -> String {
         ))
         (section("Latency histogram of all rounds", &bars(&names, &groups)))
         (section("Operations per second by round", &by_round.svg()))
+        @for (name, search) in &searches {
+            (table_section(&format!("Rates tested on {name}"), &curve_rows(search)))
+        }
         @if let Some(report) = medians.first() { (environment(report)) }
     };
     page(&title, body)
@@ -476,7 +453,7 @@ pub(crate) fn section(heading: &str, content: &Markup) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::LatencySummary;
+    use crate::report::{CurvePoint, LatencySummary};
 
     #[test]
     fn the_page_is_self_contained_and_escapes_its_text() {
@@ -510,7 +487,7 @@ mod tests {
             offered_per_s,
             p50_us: 100.0,
             p99_us: 900.0,
-            p999_us: 1e3,
+            conditions_us: [("p99<5ms".into(), 900.0)].into(),
             ..CurvePoint::default()
         };
         let run = Report {

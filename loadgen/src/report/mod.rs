@@ -6,6 +6,7 @@
 mod bottleneck;
 pub(crate) mod chart;
 pub(crate) mod compare;
+mod curve;
 mod doubt;
 mod files;
 mod header;
@@ -17,6 +18,7 @@ mod server_load;
 mod text;
 
 pub(crate) use bottleneck::{Bottleneck, Limit};
+pub(crate) use curve::CurvePoint;
 pub(crate) use doubt::{Doubt, DoubtCounts, qualified};
 pub(crate) use files::{csv, curve_rows, hgrm, md};
 pub(crate) use header::{DiskProbe, JVM_WARM_UP, RunEnvironment};
@@ -124,36 +126,6 @@ pub(crate) struct RunSpread {
     pub ops_per_s_max: f64,
     pub p99_us_min: f64,
     pub p99_us_max: f64,
-}
-
-/// The result of one rate tested by `--find-max`.
-#[derive(Clone, Serialize, Deserialize, Debug, Default)]
-#[serde(default)]
-pub(crate) struct CurvePoint {
-    pub offered_per_s: f64,
-    pub ops_per_s: f64,
-    pub p50_us: f64,
-    pub p99_us: f64,
-    pub p999_us: f64,
-    /// The reason this rate failed; empty if it was sustained and met the conditions.
-    pub why: String,
-}
-
-impl CurvePoint {
-    pub(crate) fn of(offered_per_s: f64, why: String, report: &Report) -> CurvePoint {
-        let all = report.all.clone().unwrap_or_default();
-        let p50_us = all.p50_us;
-        let p99_us = all.p99_us;
-        let p999_us = all.p999_us;
-        CurvePoint {
-            offered_per_s,
-            ops_per_s: report.ops_per_s,
-            p50_us,
-            p99_us,
-            p999_us,
-            why,
-        }
-    }
 }
 
 /// The results of one run. Optional fields are empty if they do not apply or no server process was

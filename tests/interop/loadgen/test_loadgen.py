@@ -197,3 +197,15 @@ def test_an_objective_names_an_operation_also_across_generators(server):
     assert re.findall(r"FAILED (\S+): (\w+)", text) == [("set.p75<1us", "measured"), ("sett.p99<100s", "not")]
     search = ["read", *SHORT[:-4], "-d", 1, "--server", server.hosts, "--find-max", "set.p99<1s"]
     assert "which has latencies for all, get, read" in loadgen(*search, status=2)
+
+
+def test_a_comparison_of_searches_plots_the_objective_shows_progress_and_keeps_its_budget(server, tmp_path):
+    search = ["--find-max", "set.p95<50s", "--rate", 20, "--arrivals", "constant", "--workload", "write", *SHORT[:-4], "-d", "200ms"]
+    compare = ["compare", f"a={server.hosts}", f"b={server.hosts}", "--rounds", 1, *search]
+    assert "--budget ran out" in loadgen(*compare, "--budget", "1us", status=2)
+    # The second condition ends the search early on any machine.
+    compare[compare.index("set.p95<50s")] += ",ops<100"
+    text = loadgen(*compare, "--budget", "10m", "--html", tmp_path / "html")
+    assert "searching on b, round 1" in text and text.count("40/s offered: write") >= 2
+    chart = (tmp_path / "html").read_text().split("Latency by offered rate: set.p95&lt;50s</h2>")[1].split("</svg>")[0]
+    assert chart.count("<polyline") == 2 and 'class="limit"' in chart and "b, round 1" in chart
