@@ -6,6 +6,7 @@ use crate::background::BackgroundCommand;
 use crate::clock::StartTime;
 use crate::content::SizeDistribution;
 use crate::gates::Gates;
+use crate::group::own_rate;
 use crate::help::with_headings;
 use crate::knob::Knob;
 use crate::pace::Speed;
@@ -14,7 +15,7 @@ use crate::security::Security;
 use crate::server::Server;
 use crate::side::{Side, parse_side};
 use crate::spec::{OperationKind, WorkloadSpec};
-use crate::unused_flags::NOT_FOR_TRACES;
+use crate::unused_flags::{NOT_FOR_RATINGS, NOT_FOR_TRACES};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use falconer_client::blocking::error::CliError;
 use falconer_client::blocking::tls_options::{CredentialOptions, TlsOptions};
@@ -357,9 +358,7 @@ fn local_load_arg(arg: clap::Arg) -> clap::Arg {
             let cpus = std::thread::available_parallelism().map_or(1, usize::from);
             arg.default_value(&*(cpus / 3).clamp(1, 16).to_string().leak())
         }
-        "ops" | "rate" | "at" | "find_max" | "repeat" | "keep" | "speed" | "server_pids" => {
-            arg.hide(true)
-        }
+        id if NOT_FOR_RATINGS.contains(&id) => arg.hide(true),
         _ => arg,
     }
 }
@@ -417,7 +416,7 @@ pub(crate) struct TargetArgs {
 /// Load intensity and duration. Omitted options take their values from the workload.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct LoadArgs {
-    /// Number of connections, each with its own session.
+    /// Number of connections, each with its own session. Groups keep their proportions.
     #[arg(long, short, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub connections: Option<u32>,
     /// Maximum in-flight operations per connection.
@@ -445,7 +444,7 @@ pub(crate) struct LoadArgs {
     /// Percentage of reads, for workloads with only get and set.
     #[arg(long, value_parser = clap::value_parser!(u32).range(..=100))]
     pub read_percent: Option<u32>,
-    /// Number of load generator threads.
+    /// Number of load generator threads, for each group.
     #[arg(long, short, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub threads: u32,
     /// Duration of the measured phase. Defaults to 5 s, or to the whole of a trace.
@@ -488,7 +487,7 @@ pub(crate) struct LoadArgs {
     #[arg(long, short, default_value = "2", value_name = "TIME", value_parser = parse_duration)]
     pub warmup: Duration,
     /// Run an open loop at this many operations per second (50k), or in repeating steps
-    /// (10k:5s,50k:1s).
+    /// (10k:5s,50k:1s). Groups keep the proportions of their rates.
     #[arg(long, value_parser = Schedule::parse, value_name = "RATE")]
     pub rate: Option<std::vec::Vec<RateStep>>,
     /// Distribution of arrival times in an open loop.
@@ -604,25 +603,6 @@ impl LoadArgs {
         u64::from(self.copies) * self.generators.len().max(1) as u64
     }
 
-    /// Rejects the options whose values `command` chooses itself.
-    pub(crate) fn reject_run_control(&self, command: &str) -> Result<(), String> {
-        let options = [
-            ("--ops", self.ops.is_some()),
-            ("--rate", self.rate.is_some()),
-            ("--at", !self.at.is_empty()),
-            ("--find-max", self.find_max.is_some()),
-            ("--repeat", self.repeat > 1),
-            ("--keep", self.keep),
-            ("--speed", self.speed.is_some()),
-        ];
-        options
-            .iter()
-            .find(|(_, is_given)| *is_given)
-            .map_or(Ok(()), |(option, _)| {
-                Err(format!("{option} does not apply to `{command}`"))
-            })
-    }
-
     /// Applies the command-line overrides to `spec` and validates it.
     pub(crate) fn apply(&self, spec: &mut WorkloadSpec) -> Result<(), String> {
         let set = |field: &mut u32, flag: Option<u32>| *field = flag.unwrap_or(*field);
@@ -636,6 +616,12 @@ impl LoadArgs {
                 ));
             }
             return spec.validate();
+        }
+        for group in &mut spec.group {
+            set(&mut group.outstanding, self.outstanding);
+        }
+        if self.ops.is_some() && spec.group.len() > 1 {
+            return Err("--ops does not apply to several groups; use --duration".into());
         }
         set(&mut spec.connections, self.connections);
         set(&mut spec.keys, self.keys);
@@ -666,6 +652,12 @@ impl LoadArgs {
             steps,
             arrivals: self.arrivals,
         })
+    }
+
+    /// Like [`LoadArgs::schedule`], but defaults to the rates of the workload's groups.
+    pub(crate) fn schedule_for(&self, spec: &WorkloadSpec) -> Option<Schedule> {
+        let own = |rate| Schedule::steady(rate, self.arrivals);
+        self.schedule().or(own_rate(&spec.group).map(own))
     }
 
     /// Returns the commands scheduled with `--at`, for one side of a comparison or for none.

@@ -5,6 +5,7 @@
 
 use crate::content::XorShiftRng;
 use falconer_host::duration::parse_duration;
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 const SECOND_NS: f64 = 1e9;
@@ -20,7 +21,7 @@ pub(crate) enum Arrivals {
 }
 
 /// A rate and its duration.
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct RateStep {
     /// Operations per second across all workers.
     pub rate: f64,
@@ -36,6 +37,11 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
+    pub(crate) fn steady(rate: f64, arrivals: Arrivals) -> Schedule {
+        let steps = vec![RateStep { rate, length: None }];
+        Schedule { steps, arrivals }
+    }
+
     /// Parses a rate such as `50k`, or repeating steps such as `10k:5s,20k:5s`.
     pub(crate) fn parse(text: &str) -> Result<Vec<RateStep>, String> {
         let parts: Vec<&str> = text.split(',').collect();
@@ -65,6 +71,14 @@ impl Schedule {
         } else {
             Err("at least one rate must be positive".into())
         }
+    }
+
+    pub(crate) fn scaled(&self, factor: f64) -> Schedule {
+        let mut schedule = self.clone();
+        for step in &mut schedule.steps {
+            step.rate *= factor;
+        }
+        schedule
     }
 
     /// Returns the mean rate per second over the first `duration` of the phase.

@@ -78,10 +78,7 @@ pub(crate) struct WorkerConnection<S> {
 
 impl<S> WorkerConnection<S> {
     pub(crate) fn new(server: usize, session: Session<S>, now_ns: u64) -> WorkerConnection<S> {
-        let opening = OpTiming {
-            due_ns: now_ns,
-            begun_ns: now_ns,
-        };
+        let opening = OpTiming::at(now_ns);
         WorkerConnection {
             stream: None,
             session,
@@ -129,10 +126,7 @@ impl<S> WorkerConnection<S> {
     /// Drops the socket and all in-flight operations, and schedules a reconnect to the next server.
     pub(crate) fn schedule_reconnect(&mut self, session: Session<S>, servers: usize, now_ns: u64) {
         if self.session.is_open() {
-            self.opening = OpTiming {
-                due_ns: now_ns,
-                begun_ns: now_ns,
-            };
+            self.opening = OpTiming::at(now_ns);
         }
         self.stream = None;
         self.session = session;

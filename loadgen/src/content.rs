@@ -50,21 +50,13 @@ impl SizeDistribution {
                 first + ((u64::from(drawn()) * u64::from(last - first + 1)) >> 32) as u32
             }
             SizeDistribution::OneOf(list) => {
-                let mut point = (u64::from(drawn())
-                    * list
-                        .iter()
-                        .map(|entry| u64::from(entry.weight))
-                        .sum::<u64>())
-                    >> 32;
-                let hit =
-                    list.iter()
-                        .find(|entry| match point.checked_sub(u64::from(entry.weight)) {
-                            None => true,
-                            Some(rest) => {
-                                point = rest;
-                                false
-                            }
-                        });
+                let total: u64 = list.iter().map(|entry| u64::from(entry.weight)).sum();
+                let point = (u64::from(drawn()) * total) >> 32;
+                let mut end = 0;
+                let hit = list.iter().find(|entry| {
+                    end += u64::from(entry.weight);
+                    point < end
+                });
                 hit.map_or(0, |entry| entry.size)
             }
         };
@@ -317,6 +309,35 @@ impl XorShiftRng {
     /// Returns a number below `end`, which must not be 0.
     pub fn below(&mut self, end: u32) -> u32 {
         ((u64::from(self.draw()) * u64::from(end)) >> 32) as u32
+    }
+
+    /// Returns a number below `end` from a Zipfian distribution, in which 0 is the most frequent.
+    pub fn zipf(&mut self, end: u32, exponent: f64) -> u32 {
+        let power = 1.0 - exponent;
+        let span = (f64::from(end) + 1.0).powf(power) - 1.0;
+        let rank = (1.0 + (1.0 - self.unit()) * span).powf(1.0 / power) as u32;
+        rank.saturating_sub(1).min(end - 1)
+    }
+
+    /// Returns the index of one of `weights`, which add up to `total`.
+    pub fn weighted(&mut self, total: u32, mut weights: impl Iterator<Item = u32>) -> usize {
+        let point = self.below(total);
+        let mut end = 0;
+        let is_hit = |weight| {
+            end += weight;
+            point < end
+        };
+        weights.position(is_hit).expect("the weights add up")
+    }
+}
+
+pub fn validate_zipf(exponent: f64) -> Result<(), String> {
+    if exponent > 0.0 && exponent <= 5.0 && exponent != 1.0 {
+        Ok(())
+    } else {
+        Err(format!(
+            "zipf {exponent}: the exponent must be above 0, at most 5, and not 1"
+        ))
     }
 }
 

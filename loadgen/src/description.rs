@@ -1,15 +1,18 @@
-//! The tree and the tasks of a described workload, as its file gives them.
+//! The tree and the tasks of a workload, as its file gives them.
 
 use crate::content::SizeDistribution;
-use crate::template::{Placeholder, Template, Value};
+use crate::stats::Op;
+use crate::template::{Scope, Template};
 use crate::trace::{Form, OpKind, StartNode, TraceOp};
 use falconer_wire::code::Code;
 use serde::Deserialize;
+use serde::de::value::{self, StrDeserializer};
+use std::ops::Range;
 
 const MULTI_OPS_MAX: usize = 10_000;
 const NODES_MAX: u64 = 100_000_000;
 /// The errors that a step can allow.
-const ALLOWED: [Code; 4] = [
+pub(crate) const CONFLICTS: [Code; 4] = [
     Code::NO_NODE,
     Code::NODE_EXISTS,
     Code::NOT_EMPTY,
@@ -20,7 +23,7 @@ const ALLOWED: [Code; 4] = [
 #[derive(Clone, PartialEq, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NodeSpec {
-    path: Template,
+    pub path: Template,
     pub size: Option<SizeDistribution>,
 }
 
@@ -28,12 +31,14 @@ pub(crate) struct NodeSpec {
 #[derive(Clone, PartialEq, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct TaskSpec {
+    /// The name under which the latency of the whole task is reported.
+    pub name: Option<String>,
     #[serde(default = "one")]
     pub weight: u32,
     pub steps: Vec<StepSpec>,
 }
 
-fn one() -> u32 {
+pub(crate) fn one() -> u32 {
     1
 }
 
@@ -49,9 +54,10 @@ enum StepKind {
     List,
     Sync,
     Multi,
+    Pause,
 }
 
-/// A request, or an operation of a multi.
+/// A request, an operation of a multi, or a pause.
 #[derive(Clone, PartialEq, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct StepSpec {
@@ -60,13 +66,15 @@ pub(crate) struct StepSpec {
     pub path: Option<Template>,
     pub size: Option<SizeDistribution>,
     pub version: Option<Template>,
+    /// The length of a pause.
+    pub ms: Option<SizeDistribution>,
     #[serde(default)]
     watch: bool,
     #[serde(default)]
     ephemeral: bool,
     #[serde(default)]
     sequential: bool,
-    /// The name under which later steps find the path.
+    /// The name under which later steps find the path and the version.
     pub save: Option<String>,
     #[serde(default)]
     allow: Vec<String>,
@@ -75,63 +83,34 @@ pub(crate) struct StepSpec {
 }
 
 impl NodeSpec {
-    fn actors(&self, actors: u32) -> u64 {
-        if self
-            .path
-            .placeholders()
-            .any(|placeholder| *placeholder == Placeholder::Actor)
-        {
-            actors.into()
-        } else {
-            1
-        }
-    }
-
-    fn per_actor(&self) -> u64 {
-        let values = |placeholder: &Placeholder| {
-            if let Placeholder::Range(first, last) = placeholder {
-                last - first + 1
-            } else {
-                1
-            }
-        };
-        self.path.placeholders().fold(1, |count, placeholder| {
-            count.saturating_mul(values(placeholder).into())
-        })
-    }
-
-    /// Returns path number `index`. The last range varies fastest.
-    fn path(&self, index: u64) -> String {
-        let mut path = String::new();
-        let mut place = self.per_actor();
-        self.path.fill(&mut path, |placeholder| match placeholder {
-            Placeholder::Range(first, last) => {
-                let values = u64::from(last - first + 1);
-                place /= values;
-                Value::Number(u64::from(*first) + index / place % values)
-            }
-            _ => Value::Number(index / self.per_actor()),
-        });
-        path
+    /// Returns the actors for which the node exists.
+    fn actors(&self, all: Range<u32>) -> Range<u32> {
+        if self.path.has_actor() { all } else { 0..1 }
     }
 
     pub(crate) fn validate(&self, actors: u32) -> Result<(), String> {
-        let text = &self.path.text;
-        if self
-            .path
-            .placeholders()
-            .any(|placeholder| matches!(placeholder, Placeholder::Run(_) | Placeholder::Saved(_)))
-        {
+        validate_paths(&self.path).map_err(|why| format!("node {why}"))?;
+        let actors = self.actors(0..actors).len() as u64;
+        if self.path.combinations().saturating_mul(actors) > NODES_MAX {
             return Err(format!(
-                "node {text}: only {{actor}} and ranges have values before the run"
+                "node {}: more than {NODES_MAX} nodes",
+                self.path.text
             ));
         }
-        if self.per_actor().saturating_mul(self.actors(actors)) > NODES_MAX {
-            return Err(format!("node {text}: more than {NODES_MAX} nodes"));
-        }
-        validate_path(text, &self.path(0))?;
         self.size.iter().try_for_each(SizeDistribution::validate)
     }
+}
+
+/// Checks a template that stands for all of its combinations.
+pub(crate) fn validate_paths(template: &Template) -> Result<(), String> {
+    let text = &template.text;
+    if template.combinations() > NODES_MAX {
+        return Err(format!("{text}: more than {NODES_MAX} nodes"));
+    }
+    let example = template
+        .combination(0, 0)
+        .ok_or_else(|| format!("{text}: only {{actor}} and ranges have values outside a task"))?;
+    validate_path(text, &example)
 }
 
 fn validate_path(text: &str, example: &str) -> Result<(), String> {
@@ -147,15 +126,21 @@ fn validate_path(text: &str, example: &str) -> Result<(), String> {
 /// Returns the nodes and their parents, parents first. A node may appear more than once.
 pub(crate) fn starting_tree<'a>(
     nodes: &'a [NodeSpec],
-    actors: u32,
+    actors: Range<u32>,
     size: &'a SizeDistribution,
 ) -> impl Iterator<Item = StartNode> + 'a {
     let all = nodes.iter().flat_map(move |node| {
-        (0..node.actors(actors) * node.per_actor()).map(move |index| (node, index))
+        let actors = node.actors(actors.clone());
+        let each = node.path.combinations();
+        let indexes = u64::from(actors.start) * each..u64::from(actors.end) * each;
+        indexes.map(move |index| (node, (index / each) as u32, index))
     });
     let mut previous = String::new();
-    all.flat_map(move |(node, index)| {
-        let path = node.path(index);
+    all.flat_map(move |(node, actor, index)| {
+        let path = node
+            .path
+            .combination(actor, index)
+            .expect("it was validated");
         let parents = path
             .match_indices('/')
             .skip(1)
@@ -171,19 +156,49 @@ pub(crate) fn starting_tree<'a>(
 }
 
 impl TaskSpec {
+    pub(crate) fn requests(&self) -> usize {
+        self.steps.iter().filter(|step| step.ms.is_none()).count()
+    }
+
     pub(crate) fn validate(&self) -> Result<(), String> {
-        let mut saved = Vec::new();
-        for (step, number) in self.steps.iter().zip(1..) {
-            step.validate(&saved)
-                .map_err(|why| format!("step {number}: {why}"))?;
-            saved.extend(step.ops().iter().filter_map(|op| op.save.as_deref()));
+        self.name.as_deref().map_or(Ok(()), validate_name)?;
+        validate_steps(&self.steps)?;
+        if self.requests() == 0 {
+            return Err("no step is a request".into());
         }
-        if self.steps.is_empty() {
-            Err("no steps".into())
-        } else {
-            Ok(())
+        Ok(())
+    }
+}
+
+/// A condition must be able to name the task, and to tell it from an operation.
+fn validate_name(name: &str) -> Result<(), String> {
+    let is_plain = |c: char| c.is_alphanumeric() || c == '-' || c == '_';
+    let is_op = Op::deserialize(StrDeserializer::<value::Error>::new(name)).is_ok();
+    if name.is_empty() || !name.chars().all(is_plain) {
+        Err(format!("name {name:?}: expected letters, digits, - and _"))
+    } else if is_op || ["all", "read", "write"].contains(&name) {
+        Err(format!(
+            "name {name:?}: reports use it for operations; choose another"
+        ))
+    } else {
+        Ok(())
+    }
+}
+
+pub(crate) fn validate_steps(steps: &[StepSpec]) -> Result<(), String> {
+    let mut scope = Scope::default();
+    for (step, number) in steps.iter().zip(1..) {
+        step.validate(&mut scope)
+            .map_err(|why| format!("step {number}: {why}"))?;
+        for op in step.ops() {
+            use StepKind::{Create, Exists, Get, Set};
+            let version = matches!(op.kind, Create | Exists | Get | Set).then_some(0);
+            if let Some(name) = &op.save {
+                scope.save(name, "/a", version);
+            }
         }
     }
+    Ok(())
 }
 
 impl StepSpec {
@@ -221,8 +236,8 @@ impl StepSpec {
             StepKind::Get => OpKind::Get,
             StepKind::Exists => OpKind::Exists,
             StepKind::List => OpKind::List,
-            // Validation rejects both within a multi.
-            StepKind::Sync | StepKind::Multi => OpKind::Sync,
+            // Validation rejects these within a multi.
+            StepKind::Sync | StepKind::Multi | StepKind::Pause => OpKind::Sync,
         };
         TraceOp {
             kind,
@@ -233,19 +248,23 @@ impl StepSpec {
         }
     }
 
+    pub(crate) fn has_watch_in_multi(&self) -> bool {
+        self.ops.iter().any(|op| op.watch)
+    }
+
     pub(crate) fn allows(&self, code: Code) -> bool {
         self.allow.iter().any(|name| name == code.name())
     }
 
-    fn validate(&self, saved: &[&str]) -> Result<(), String> {
+    fn validate(&self, scope: &mut Scope) -> Result<(), String> {
         if let Some(name) = self
             .allow
             .iter()
-            .find(|name| ALLOWED.iter().all(|code| code.name() != *name))
+            .find(|name| CONFLICTS.iter().all(|code| code.name() != *name))
         {
             return Err(format!(
                 "allow: unknown error {name:?}; expected one of {}",
-                ALLOWED.map(Code::name).join(", ")
+                CONFLICTS.map(Code::name).join(", ")
             ));
         }
         if !(1..=MULTI_OPS_MAX).contains(&self.ops().len()) {
@@ -268,14 +287,17 @@ impl StepSpec {
         self.validate_keys()?;
         self.ops()
             .iter()
-            .try_for_each(|op| op.validate_keys().and_then(|()| op.validate_values(saved)))
+            .try_for_each(|op| op.validate_keys().and_then(|()| op.validate_values(scope)))
     }
 
     fn validate_keys(&self) -> Result<(), String> {
         use StepKind::*;
+        let has_path = !matches!(self.kind, Multi | Pause);
         let keys = [
-            ("path", self.path.is_some(), self.kind != Multi),
-            ("save", self.save.is_some(), self.kind != Multi),
+            ("path", self.path.is_some(), has_path),
+            ("save", self.save.is_some(), has_path),
+            ("ms", self.ms.is_some(), self.kind == Pause),
+            ("allow", !self.allow.is_empty(), self.kind != Pause),
             ("ops", !self.ops.is_empty(), self.kind == Multi),
             (
                 "size",
@@ -303,24 +325,21 @@ impl StepSpec {
         })
     }
 
-    fn validate_values(&self, saved: &[&str]) -> Result<(), String> {
-        let example = |template: &Template| {
-            let is_unknown = |placeholder: &Placeholder| matches!(placeholder, Placeholder::Saved(name) if !saved.contains(&name.as_str()));
-            if template.placeholders().any(is_unknown) {
-                return Err(format!(
-                    "{}: no earlier step of the task has a `save` of that name",
-                    template.text
-                ));
-            }
+    fn validate_values(&self, scope: &mut Scope) -> Result<(), String> {
+        if self.kind == StepKind::Pause {
+            let ms = self.ms.as_ref().ok_or("`ms` is missing")?;
+            return ms.validate().map_err(|why| format!("ms: {why}"));
+        }
+        let mut example = |template: &Template| {
             let mut text = String::new();
-            template.fill(&mut text, |placeholder| {
-                if let Placeholder::Saved(_) = placeholder {
-                    Value::Text("/a")
-                } else {
-                    Value::Number(0)
-                }
-            });
-            Ok(text)
+            let filled = template.fill(&mut text, scope, |_| 0);
+            filled.map(|()| text).ok_or_else(|| {
+                format!(
+                    "{}: no earlier step of the task has a `save` or a choice of that name; only \
+                     get, exists, set and create save a version",
+                    template.text
+                )
+            })
         };
         let path = self.path.as_ref().ok_or("`path` is missing")?;
         validate_path(
@@ -330,7 +349,7 @@ impl StepSpec {
         if let Some(version) = &self.version {
             example(version)?.parse::<i32>().map_err(|_| {
                 format!(
-                    "version {}: expected a number, such as \"0\" or \"{{n}}\"",
+                    "version {}: expected a number, such as \"0\" or \"{{NAME.version}}\"",
                     version.text
                 )
             })?;
@@ -346,7 +365,7 @@ mod tests {
     #[test]
     fn a_tree_has_every_value_of_its_placeholders_below_their_parents() {
         let nodes = [toml::from_str("path = '/t{actor}/{1..2}/k{8..9:2}'\nsize = 5").unwrap()];
-        let tree: Vec<String> = starting_tree(&nodes, 2, &SizeDistribution::Fixed(1))
+        let tree: Vec<String> = starting_tree(&nodes, 0..2, &SizeDistribution::Fixed(1))
             .map(|(path, size)| format!("{path}={size}"))
             .collect();
         assert_eq!(
@@ -375,6 +394,13 @@ mod tests {
             ("do = 'get', path = '/a', allow = ['Nope']", "NoNode"),
             ("do = 'check', path = '/a'", "valid only there"),
             ("do = 'multi'", "needs `ops`"),
+            ("do = 'get', path = '/{0..9 zipf 1}'", "exponent"),
+            (
+                "do = 'set', path = '/{k=0..9}', version = '{k.version}'",
+                "save a version",
+            ),
+            ("do = 'pause'", "`ms` is missing"),
+            ("do = 'pause', ms = 1", "no step is a request"),
             (
                 "do = 'multi', ops = [{ do = 'get', path = '/a' }, { do = 'delete', path = '/a' }]",
                 "either",

@@ -2,7 +2,6 @@
 //! describes the messages.
 
 use crate::args::{Arguments, LoadArgs, TargetArgs};
-use crate::arrivals::RateStep;
 use crate::coordinator::RunStep;
 use crate::generators::{Job, Message, VERSION};
 use crate::output::print_line;
@@ -86,6 +85,8 @@ fn perform(interrupted: &Arc<AtomicBool>) -> Result<Report, Box<dyn Error>> {
     };
     let plan = RunPlan {
         on_step: Some(&on_step),
+        // The job has this generator's share of any rates in the file.
+        schedule: load.schedule(),
         ..RunPlan::new(&target, &spec, &load)
     };
     Ok(run_once(
@@ -123,15 +124,7 @@ fn options(job: &Job) -> Result<(TargetArgs, LoadArgs), Box<dyn Error>> {
     };
     target.security = target.load_security()?;
     let load = LoadArgs {
-        rate: job.rates.as_ref().map(|steps| {
-            steps
-                .iter()
-                .map(|(rate, length)| RateStep {
-                    rate: *rate,
-                    length: *length,
-                })
-                .collect()
-        }),
+        rate: job.rates.clone(),
         reconnect: load.reconnect || !load.at.is_empty(),
         generators: Vec::new(),
         speed: job.speed,

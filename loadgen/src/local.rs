@@ -373,8 +373,6 @@ pub(crate) fn bench_load(
     load: &LoadArgs,
     names: &[String],
 ) -> Result<(LoadArgs, Vec<(String, WorkloadSpec)>), PlanError> {
-    load.reject_run_control(command)
-        .map_err(PlanError::Refused)?;
     if !load.generators.is_empty() && local.restart.is_none() {
         return Err(PlanError::Refused(format!(
             "--generators needs --restart: the servers that `{command}` starts listen only on loopback"

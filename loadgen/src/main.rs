@@ -29,6 +29,7 @@ mod description;
 mod failure;
 mod gates;
 mod generators;
+mod group;
 mod help;
 mod import;
 mod input;
@@ -67,7 +68,7 @@ mod worker;
 mod workload;
 
 use args::{Arguments, Command, OutputArgs, RunArgs};
-use arrivals::{RateStep, Schedule};
+use arrivals::Schedule;
 use background::{BackgroundCommand, RunningCommand};
 use clap::CommandFactory;
 use falconer_loadgen::content;
@@ -344,10 +345,7 @@ fn find_max(
         {
             return Err(PlanError::OutOfBudget);
         }
-        let schedule = Schedule {
-            steps: vec![RateStep { rate, length: None }],
-            arrivals: plan.load.arrivals,
-        };
+        let schedule = Schedule::steady(rate, plan.load.arrivals);
         let report = run_once(
             name,
             &RunPlan {

@@ -247,17 +247,30 @@ impl Meter {
         if op.is_throughput() {
             self.note_completion(timing, now_ns);
         }
-        let judged_ns = if self.open_loop {
-            timing.due_ns
-        } else {
-            now_ns
-        };
-        if (self.from_ns..self.to_ns).contains(&judged_ns) && self.tally.count() < self.ops_max {
+        let has_room = self.tally.count() < self.ops_max || !op.is_throughput();
+        if self.is_measured(timing, now_ns) && has_room {
             let service_ns = self
                 .open_loop
                 .then(|| now_ns.saturating_sub(timing.begun_ns));
             self.tally.record(op, server, response_ns, service_ns);
         }
+    }
+
+    pub(crate) fn task_done(&mut self, name: &str, timing: OpTiming, now_ns: u64) {
+        if self.is_measured(timing, now_ns) {
+            self.tally
+                .task(name)
+                .saturating_record(now_ns - timing.due_ns);
+        }
+    }
+
+    fn is_measured(&self, timing: OpTiming, now_ns: u64) -> bool {
+        let judged_ns = if self.open_loop {
+            timing.due_ns
+        } else {
+            now_ns
+        };
+        (self.from_ns..self.to_ns).contains(&judged_ns)
     }
 
     fn note_completion(&mut self, timing: OpTiming, now_ns: u64) {

@@ -3,6 +3,7 @@
 
 use crate::args::{LoadArgs, TargetArgs};
 use crate::generators;
+use crate::group::GroupSpec;
 use crate::pace::Pace;
 use crate::plan::{PlanError, RunObserver, RunPlan};
 use crate::progress::ProgressDisplay;
@@ -81,7 +82,8 @@ pub(crate) fn run_once(
         report.offered_per_s = pace.offered_per_s();
         report.replay = Some(ReplaySummary::new(&trace.header, &findings.measured.tally));
     }
-    report.events_unchecked = plan.spec.recipe == Recipe::Described;
+    report.events_unchecked = !plan.spec.checks_events();
+    report.has_tasks = plan.spec.has_tasks();
     let joint = |start_at: u64| {
         JointRun::new(
             start_at,
@@ -96,7 +98,7 @@ pub(crate) fn run_once(
         .or(plan.on_step.map(|_| 0))
         .map(joint);
     report.checked_at_end = findings.checked_at_end;
-    report.under_way = plan.spec.connections.saturating_mul(plan.spec.outstanding);
+    report.under_way = plan.spec.actors();
     Ok(report)
 }
 
@@ -127,8 +129,18 @@ fn title(name: &str, plan: &RunPlan<'_>, header: &RunEnvironment, pace: Option<P
             "{name} on {servers}: {connections}, {copies} of the trace at {speed}{pipelined}, {threads}"
         );
     }
+    let clients = |group: &GroupSpec| match group.name.as_str() {
+        "" => format!("{connections} x {} outstanding", group.outstanding),
+        name => format!(
+            "{} {name} x {} outstanding",
+            group.connections, group.outstanding
+        ),
+    };
+    let groups: Vec<String> = spec.groups().iter().map(clients).collect();
+    let each = if groups.len() > 1 { " each" } else { "" };
     format!(
-        "{name} on {servers}: {connections} x {} outstanding, {}, {threads}, {loop_text}",
-        spec.outstanding, spec.size
+        "{name} on {servers}: {}, {}, {threads}{each}, {loop_text}",
+        groups.join(" and "),
+        spec.size
     )
 }

@@ -2,8 +2,9 @@
 //! their values. Unknown keys and inconsistent settings are rejected.
 
 use crate::acl::{AclEntrySpec, EncodedAcl};
-use crate::content::SizeDistribution;
-use crate::description::{NodeSpec, TaskSpec};
+use crate::content::{SizeDistribution, validate_zipf};
+use crate::description::{NodeSpec, StepSpec, TaskSpec, one};
+use crate::group::{self, GroupSpec};
 use crate::stats::Op;
 use crate::trace::TraceFile;
 use serde::Deserialize;
@@ -73,13 +74,7 @@ impl OperationKind {
     }
 
     fn is_multi(self) -> bool {
-        matches!(
-            self,
-            OperationKind::MultiSet
-                | OperationKind::MultiCreate
-                | OperationKind::MultiDelete
-                | OperationKind::MultiGet
-        )
+        matches!(self.op(), Op::Multi | Op::MultiRead)
     }
 }
 
@@ -102,8 +97,16 @@ pub(crate) struct MixEntry {
     pub sequential: bool,
 }
 
-fn one() -> u32 {
-    1
+impl MixEntry {
+    pub(crate) fn single(kind: OperationKind) -> MixEntry {
+        MixEntry {
+            kind,
+            weight: 1,
+            ops: one_to_one(),
+            ephemeral: false,
+            sequential: false,
+        }
+    }
 }
 
 fn one_to_one() -> [u32; 2] {
@@ -148,7 +151,7 @@ pub(crate) enum Recipe {
     Insert,
     /// Runs the tasks of the file.
     #[serde(skip)]
-    Described,
+    Tasks,
     /// Replays a trace.
     #[serde(skip)]
     Replay,
@@ -222,9 +225,11 @@ pub(crate) struct WorkloadSpec {
     pub depth: u32,
     /// Number of further sessions that each watch a path that never changes.
     pub idle_watchers: u32,
-    /// The tree and the tasks of a described workload.
+    /// The tree of a workload with tasks.
     pub node: Vec<NodeSpec>,
+    /// The tasks of all clients, or else groups with tasks of their own.
     pub task: Vec<TaskSpec>,
+    pub group: Vec<GroupSpec>,
     /// The file of a workload that is not built in.
     #[serde(skip)]
     pub file: Option<PathBuf>,
@@ -259,6 +264,7 @@ impl Default for WorkloadSpec {
             idle_watchers: 0,
             node: Vec::new(),
             task: Vec::new(),
+            group: Vec::new(),
             file: None,
             trace: None,
         }
@@ -275,6 +281,8 @@ const BUILT_IN: &[(&str, &str)] = built_in_names![
     "mixed"
     "read"
     "write"
+    "fleet"
+    "services"
     "create"
     "churn"
     "listing"
@@ -364,15 +372,48 @@ impl WorkloadSpec {
         ))
     }
 
-    fn parse(text: &str) -> Result<WorkloadSpec, String> {
+    pub(crate) fn parse(text: &str) -> Result<WorkloadSpec, String> {
         let spec: WorkloadSpec = toml::from_str(text).map_err(|error| error.to_string())?;
-        match spec.recipe {
-            _ if spec.task.is_empty() && spec.node.is_empty() => Ok(spec),
-            Recipe::Mix if spec.operation.is_empty() => Ok(WorkloadSpec {
-                recipe: Recipe::Described,
-                ..spec
-            }),
-            _ => Err("`node` and `task` cannot be combined with `recipe` or `operation`".into()),
+        if !spec.has_tasks() && spec.node.is_empty() {
+            return Ok(spec.with_tasks_of_recipe());
+        }
+        if spec.recipe != Recipe::Mix || !spec.operation.is_empty() {
+            return Err(
+                "`node`, `task` and `group` cannot be combined with `recipe` or `operation`".into(),
+            );
+        }
+        let mut spec = WorkloadSpec {
+            recipe: Recipe::Tasks,
+            ..spec
+        };
+        if let Some(outstanding) = spec.group.iter().map(|group| group.outstanding).max() {
+            let keys: toml::Table = toml::from_str(text).map_err(|error| error.to_string())?;
+            if let Some(key) = ["connections", "outstanding", "task"]
+                .iter()
+                .find(|key| keys.contains_key(**key))
+            {
+                return Err(format!("with groups, `{key}` belongs in each group"));
+            }
+            let connections = spec.group.iter().map(|group| group.connections);
+            spec.connections = connections.fold(0, u32::saturating_add);
+            spec.outstanding = outstanding;
+        }
+        Ok(spec)
+    }
+
+    fn with_tasks_of_recipe(self) -> WorkloadSpec {
+        let text = match self.recipe {
+            Recipe::Insert => include_str!("../recipes/insert.toml"),
+            Recipe::Discovery => include_str!("../recipes/discovery.toml"),
+            Recipe::Idle => include_str!("../recipes/idle.toml"),
+            _ => return self,
+        };
+        let recipe: WorkloadSpec = toml::from_str(text).expect("the recipes are valid");
+        WorkloadSpec {
+            node: recipe.node,
+            task: recipe.task,
+            group: recipe.group,
+            ..self
         }
     }
 
@@ -423,12 +464,8 @@ impl WorkloadSpec {
                 "consumers, multi-percent and catch-up are valid only for the feed recipe".into(),
             );
         }
-        if let KeyDistribution::Zipf(skew) | KeyDistribution::Latest(skew) = self.pick
-            && (skew <= 0.0 || skew > 5.0 || skew == 1.0)
-        {
-            return Err(format!(
-                "zipf {skew}: the exponent must be above 0, at most 5, and not 1"
-            ));
+        if let KeyDistribution::Zipf(skew) | KeyDistribution::Latest(skew) = self.pick {
+            validate_zipf(skew)?;
         }
         match self.recipe {
             Recipe::Mix => self.validate_mix(),
@@ -453,11 +490,11 @@ impl WorkloadSpec {
             ),
             Recipe::Insert => in_range(
                 "tables (connections times outstanding)",
-                self.connections.saturating_mul(self.outstanding),
+                self.actors(),
                 1,
                 10_000,
             ),
-            Recipe::Described => {
+            Recipe::Tasks => {
                 in_range(
                     "actors (connections times outstanding)",
                     self.actors(),
@@ -476,18 +513,44 @@ impl WorkloadSpec {
         }
     }
 
-    pub(crate) fn actors(&self) -> u32 {
-        self.connections.saturating_mul(self.outstanding)
+    pub(crate) fn has_tasks(&self) -> bool {
+        !self.task.is_empty() || !self.group.is_empty()
     }
 
-    /// Returns the size of the largest data of a described workload.
-    pub(crate) fn data_bytes_max(&self) -> usize {
-        let written = self
-            .task
+    /// Returns the groups with the workload's connections. Without any, all clients are one.
+    pub(crate) fn groups(&self) -> Vec<GroupSpec> {
+        if !self.group.is_empty() {
+            return group::resized(&self.group, self.connections);
+        }
+        vec![GroupSpec {
+            connections: self.connections,
+            outstanding: self.outstanding,
+            task: self.task.clone(),
+            ..GroupSpec::default()
+        }]
+    }
+
+    /// Returns the number of operations that may be in flight.
+    pub(crate) fn actors(&self) -> u32 {
+        self.groups()
             .iter()
-            .flat_map(|task| &task.steps)
-            .flat_map(|step| step.ops())
-            .map(|op| &op.size);
+            .map(GroupSpec::actors)
+            .fold(0, u32::saturating_add)
+    }
+
+    /// Servers differ in whether a multiRead sets watches, so its events cannot be predicted.
+    pub(crate) fn checks_events(&self) -> bool {
+        let groups = self.groups();
+        !groups
+            .iter()
+            .flat_map(GroupSpec::steps)
+            .any(StepSpec::has_watch_in_multi)
+    }
+
+    /// Returns the size of the largest data of a workload with tasks.
+    pub(crate) fn data_bytes_max(&self) -> usize {
+        let groups = self.groups();
+        let written = groups.iter().flat_map(GroupSpec::ops).map(|op| &op.size);
         written
             .chain(self.node.iter().map(|node| &node.size))
             .flatten()
@@ -507,21 +570,17 @@ impl WorkloadSpec {
                     .into(),
             );
         }
-        if !(1..=u64::from(u32::MAX))
-            .contains(&self.task.iter().map(|task| u64::from(task.weight)).sum())
-        {
-            return Err(format!(
-                "the weights of the tasks must add up to between 1 and {}",
-                u32::MAX
-            ));
+        if !self.has_tasks() {
+            return Err("`node` needs a `task` or a `group`".into());
         }
-        self.node
-            .iter()
-            .try_for_each(|node| node.validate(self.actors()))?;
-        self.task.iter().zip(1..).try_for_each(|(task, number)| {
-            task.validate()
-                .map_err(|why| format!("task {number}: {why}"))
-        })
+        for group in self.groups() {
+            group.validate().map_err(|why| match group.name.as_str() {
+                "" => why,
+                name => format!("group {name}: {why}"),
+            })?;
+        }
+        let actors = self.actors();
+        self.node.iter().try_for_each(|node| node.validate(actors))
     }
 
     /// Checks that each of `threads` has enough keys and connections, so that no change triggers
@@ -539,7 +598,7 @@ impl WorkloadSpec {
         if watch == WatchCounts::default() {
             Ok(())
         } else if self.recipe != Recipe::Mix {
-            Err("watch: valid only for mixes; recipes set their own watches".into())
+            Err("watch: valid only for mixes, and as a list in a `group`".into())
         } else if watch.of_keys() > keys {
             Err(format!(
                 "watch: {} keys per connection requested, but each thread has only {keys}",
@@ -630,25 +689,14 @@ impl WorkloadSpec {
     pub(crate) fn line_count(&self) -> u32 {
         match self.recipe {
             Recipe::Lock | Recipe::Queue => self.lines,
-            Recipe::Discovery => 2,
             _ => u32::from(self.operation.iter().any(|operation| operation.sequential)),
         }
     }
 
     /// Returns true if each connection has its own directory of nodes.
     pub(crate) fn has_own_nodes(&self) -> bool {
-        let own = [
-            OperationKind::Create,
-            OperationKind::Delete,
-            OperationKind::Churn,
-            OperationKind::MultiCreate,
-            OperationKind::MultiDelete,
-        ];
-        self.population > 0
-            || self
-                .operation
-                .iter()
-                .any(|operation| own.contains(&operation.kind))
+        let mut kinds = self.operation.iter().map(|operation| operation.kind);
+        self.population > 0 || kinds.any(|kind| !kind.needs_keys() && kind != OperationKind::Sync)
     }
 }
 

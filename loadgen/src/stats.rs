@@ -45,29 +45,6 @@ pub(crate) enum Op {
 }
 
 impl Op {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Op::Get => "get",
-            Op::Exists => "exists",
-            Op::List => "list",
-            Op::MultiRead => "multi-read",
-            Op::Sync => "sync",
-            Op::Set => "set",
-            Op::Create => "create",
-            Op::Delete => "delete",
-            Op::Multi => "multi",
-            Op::Acquire => "acquire",
-            Op::Release => "release",
-            Op::Enqueue => "enqueue",
-            Op::Dequeue => "dequeue",
-            Op::Watch => "watch",
-            Op::Notify => "notify",
-            Op::Connect => "connect",
-            Op::Reattach => "reattach",
-            Op::Unsent => "unsent",
-        }
-    }
-
     pub(crate) fn is_read(self) -> bool {
         matches!(
             self,
@@ -145,6 +122,13 @@ impl Violation {
             kind,
             text: text.into(),
         }
+    }
+
+    pub(crate) fn malformed(request: impl std::fmt::Display) -> Violation {
+        Violation::new(
+            ViolationKind::Malformed,
+            format!("{request}: malformed response"),
+        )
     }
 }
 
@@ -271,6 +255,8 @@ impl ThreadTime {
 #[derive(Clone)]
 pub(crate) struct Tally {
     pub ops: BTreeMap<Op, OpLatencies>,
+    /// Response times of whole tasks, by name.
+    pub tasks: BTreeMap<String, Latencies>,
     /// Response times, indexed by server.
     pub servers: Vec<Latencies>,
     /// Delay between an operation being due and the generator noticing, in nanoseconds.
@@ -300,6 +286,7 @@ impl Tally {
     pub(crate) fn new(servers: usize) -> Tally {
         Tally {
             ops: BTreeMap::new(),
+            tasks: BTreeMap::new(),
             servers: vec![latencies(); servers],
             lag: latencies(),
             unanswered: 0,
@@ -346,6 +333,10 @@ impl Tally {
         }
     }
 
+    pub(crate) fn task(&mut self, name: &str) -> &mut Latencies {
+        self.tasks.entry(name.into()).or_insert_with(latencies)
+    }
+
     pub(crate) fn violation(&mut self, violation: Violation) {
         *self.misses.entry(violation.kind).or_default() += 1;
         if self.examples.len() < EXAMPLES_MAX && !self.examples.contains(&violation.text) {
@@ -357,6 +348,9 @@ impl Tally {
     pub(crate) fn add(&mut self, other: &Tally) {
         for (op, times) in &other.ops {
             self.ops.entry(*op).or_default().add(times);
+        }
+        for (name, theirs) in &other.tasks {
+            self.task(name).add(theirs).expect("same bounds");
         }
         for (own, theirs) in self.servers.iter_mut().zip(&other.servers) {
             own.add(theirs).expect("same bounds");

@@ -7,7 +7,7 @@
 //! baseline is the default or the user's profile, and a candidate holds only its changes to that.
 
 use crate::args::TuneArgs;
-use crate::arrivals::{RateStep, Schedule};
+use crate::arrivals::Schedule;
 use crate::knee;
 use crate::knob::{Knob, Settings};
 use crate::local::{LocalBench, bench_load, profile_text};
@@ -385,10 +385,7 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
                     why: String::new(),
                 });
             }
-            let schedule = Schedule {
-                steps: vec![RateStep { rate, length: None }],
-                arrivals: load.arrivals,
-            };
+            let schedule = Schedule::steady(rate, load.arrivals);
             let report = bench.run(&server, &workload, load, Some(schedule))?;
             runs += 1;
             last_doubt = report.doubt();

@@ -1,6 +1,8 @@
 //! Finds the flags that a command parses but cannot use. Each is an error, because the run would
 //! not be the one that the user has asked for.
 
+use crate::group::own_rate;
+use crate::spec::WorkloadSpec;
 use crate::trace::TraceFile;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
@@ -55,6 +57,18 @@ pub(crate) const NOT_FOR_TRACES: &[&str] = &[
     "seed",
     "skip_final_check",
 ];
+/// The flags whose values `tune` and `scale` choose themselves, or have no use for.
+pub(crate) const NOT_FOR_RATINGS: &[&str] = &[
+    "ops",
+    "rate",
+    "at",
+    "find_max",
+    "repeat",
+    "keep",
+    "speed",
+    "server_pids",
+    "disk",
+];
 const RULES: &[Rule] = &[
     Rule {
         commands: &["", "replay", "compare"],
@@ -88,7 +102,7 @@ const RULES: &[Rule] = &[
     },
     Rule {
         commands: &["tune", "scale"],
-        flags: &["server_pids", "disk"],
+        flags: NOT_FOR_RATINGS,
         condition: Condition::Always,
     },
     Rule {
@@ -98,13 +112,8 @@ const RULES: &[Rule] = &[
     },
     Rule {
         commands: &["", "replay", "compare"],
-        flags: &["spin"],
+        flags: &["spin", "arrivals"],
         condition: Condition::Unpaced,
-    },
-    Rule {
-        commands: &["", "compare"],
-        flags: &["arrivals"],
-        condition: Condition::Without(&["rate", "find_max"]),
     },
     Rule {
         commands: &["", "replay", "compare"],
@@ -172,6 +181,15 @@ pub(crate) fn unused(program: &clap::Command, matches: &ArgMatches) -> Vec<Strin
         .map(|word| TraceFile::is_compressed(word.as_ref()))
         .collect();
     let has_trace = name == "replay" || traces.contains(&true);
+    let has_own_rate = |word: &std::ffi::OsStr| {
+        WorkloadSpec::find(&word.to_string_lossy())
+            .is_ok_and(|(_, spec)| own_rate(&spec.group).is_some())
+    };
+    let is_paced = || {
+        has_trace
+            || ["rate", "find_max"].iter().any(is_given)
+            || words("workload").any(has_own_rate)
+    };
     let mut messages = Vec::new();
     for rule in RULES.iter().filter(|rule| rule.commands.contains(&name)) {
         let reason = match &rule.condition {
@@ -188,9 +206,7 @@ pub(crate) fn unused(program: &clap::Command, matches: &ArgMatches) -> Vec<Strin
                 format!("on a trace with {}", flag(id))
             }
             Condition::Trace(false) if !has_trace => "without a trace".into(),
-            Condition::Unpaced if !has_trace && !["rate", "find_max"].iter().any(is_given) => {
-                "without --rate or --find-max".into()
-            }
+            Condition::Unpaced if !is_paced() => "without --rate or --find-max".into(),
             Condition::Unpaced if words("speed").any(|speed| speed == "max") => {
                 "with --speed max".into()
             }
@@ -231,6 +247,7 @@ mod tests {
                 "--arrivals has no effect on `scale`",
             ),
             ("tune --goal p99<1s --spin", ""),
+            ("fleet --arrivals constant", ""),
             ("merge a b -q --json", "--quiet has no effect with --json"),
             (
                 "fill --tolerance 5",

@@ -170,11 +170,7 @@ impl<W: Workload> Worker<W> {
     pub(crate) fn run(mut self, mut notify: impl FnMut(WorkerEvent)) -> WorkerOutcome {
         let result = self.event_loop(&mut notify);
         if result.is_ok() {
-            self.workload
-                .finish_comparison(&mut self.meter.tally.comparison);
-        }
-        if let Some(violation) = self.workload.unfinished().filter(|_| result.is_ok()) {
-            self.meter.violation(violation);
+            self.workload.finish(&mut self.meter);
         }
         let remainder = self.meter.remainder();
         let tally = self.meter.tally;
@@ -218,6 +214,7 @@ impl<W: Workload> Worker<W> {
             }
             let now_ns = now_ns();
             self.follow_phase(now_ns)?;
+            self.end_pauses(now_ns);
             if W::HAS_OWN_SCHEDULE {
                 self.begin_own_due(now_ns)
             } else {
@@ -260,7 +257,8 @@ impl<W: Workload> Worker<W> {
             .as_ref()
             .map(ArrivalGenerator::next_ns)
             .or(self.own_due_ns);
-        let Some(due_ns) = due_ns else {
+        let wake_ns = self.workload.next_wake().map(|(wake_ns, _)| wake_ns);
+        let Some(due_ns) = due_ns.into_iter().chain(wake_ns).min() else {
             return Ok(Duration::from_nanos(POLL_TIMEOUT_NS));
         };
 
@@ -347,7 +345,7 @@ impl<W: Workload> Worker<W> {
         for index in 0..self.links.len() {
             match run_phase {
                 RunPhase::Open => {}
-                RunPhase::WarmUp | RunPhase::Measure if idle => self.refill(index, now_ns),
+                RunPhase::WarmUp | RunPhase::Measure if idle => self.start_load(index, now_ns),
                 RunPhase::WarmUp | RunPhase::Measure => {}
                 RunPhase::Drain => self.close_if_idle(index, now_ns),
             }

@@ -13,6 +13,7 @@
 mod link;
 
 use crate::actions::{ActionSchedule, compute_recovery_times};
+use crate::arrivals::RateStep;
 use crate::coordinator::{RunError, RunStep};
 use crate::pace::Speed;
 use crate::plan::{PlanError, RunPlan, root};
@@ -39,7 +40,7 @@ pub(crate) struct Job {
     pub file_bytes: Option<u64>,
     pub servers: Vec<String>,
     pub root: String,
-    pub rates: Option<Vec<(f64, Option<Duration>)>>,
+    pub rates: Option<Vec<RateStep>>,
     pub speed: Option<Speed>,
     pub ops: Option<u64>,
     pub outstanding: Option<u32>,
@@ -73,13 +74,10 @@ fn job(name: &str, plan: &RunPlan<'_>, index: usize) -> Job {
             .map(|server| server.name())
             .collect(),
         root: format!("{}/generator-{}", plan.target.root, index + 1),
-        rates: plan.schedule.as_ref().map(|schedule| {
-            schedule
-                .steps
-                .iter()
-                .map(|step| (step.rate / count as f64, step.length))
-                .collect()
-        }),
+        rates: plan
+            .schedule
+            .as_ref()
+            .map(|schedule| schedule.scaled(1.0 / count as f64).steps),
         speed: load.speed,
         ops: load.ops.map(|ops| ops.div_ceil(count as u64)),
         outstanding: load.outstanding,

@@ -4,6 +4,7 @@
 
 mod replay;
 pub(crate) mod root;
+mod tasks;
 
 use crate::acl::EncodedAcl;
 use crate::actions::{Action, compute_recovery_times};
@@ -15,27 +16,25 @@ use crate::control::{ControlClient, ControlError};
 use crate::coordinator::{
     PhaseEnd, Phases, RunError, RunHooks, RunMeasurements, RunStep, SecondStats, run,
 };
-use crate::description::starting_tree;
 use crate::output::warn;
 use crate::pace::Pace;
 use crate::process::ProcessMonitor;
 use crate::progress::ProgressDisplay;
 use crate::server::Server;
 use crate::server_metrics::{MetricsPage, find_metrics_page};
-use crate::spec::{Recipe, WorkloadSpec};
-use crate::stats::{Violation, ViolationKind};
+use crate::spec::{MixEntry, OperationKind, Recipe, WatchCounts, WorkloadSpec};
+use crate::stats::{Op, Violation, ViolationKind};
 use crate::trace::StartNode;
 use crate::worker::WorkerSettings;
 use crate::workload::{
-    BLOCK_BYTES, Described, Discovery, DiscoveryShared, FILLED_LEAVES, Feed, FeedShared, Fill,
-    Filler, FinalCheck, Holders, Idle, IdleWatchers, Insert, Lock, Mix, MixPlan, Queue, Registry,
-    Storm, TablePaths, Workload,
+    BLOCK_BYTES, FILLED_LEAVES, Feed, FeedShared, Fill, Filler, FinalCheck, Holders, Lock, Mix,
+    MixPlan, Queue, Storm, TablePaths, Workload,
 };
 use falconer_client::Password;
 use falconer_host::process::raise_open_files;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 /// Connections, and in-flight requests per connection, for prefilling and the final check.
@@ -212,7 +211,7 @@ fn run_unmeasured<W: Workload>(
 }
 
 impl<'a> RunPlan<'a> {
-    /// Returns the plan of a single generator at the rate of `--rate`, without commands.
+    /// Returns the plan of a single generator at the rate of `--rate` or the file, without commands.
     pub(crate) fn new(
         target: &'a TargetArgs,
         spec: &'a WorkloadSpec,
@@ -222,7 +221,7 @@ impl<'a> RunPlan<'a> {
             target,
             spec,
             load,
-            schedule: load.schedule(),
+            schedule: load.schedule_for(spec),
             actions: &[],
             responsive_servers: Vec::new(),
             start_at: None,
@@ -293,11 +292,10 @@ impl<'a> RunPlan<'a> {
 
     /// Performs the run, including setup and cleanup.
     pub(crate) fn execute(&self, observer: &mut RunObserver<'_>) -> Result<RunResult, PlanError> {
-        if self.reconnects()
-            && !matches!(self.spec.recipe, Recipe::Mix | Recipe::Idle | Recipe::Feed)
-        {
-            let text = "--reconnect and --at require a mix, idle or feed workload: the other \
-                        recipes cannot recover from a connection loss";
+        use Recipe::{Lock, Queue, Replay, Storm};
+        if self.reconnects() && matches!(self.spec.recipe, Lock | Queue | Storm | Replay) {
+            let text = "--reconnect and --at do not apply to a trace or to the recipes lock, queue \
+                        and storm, which cannot recover from a connection loss";
             return Err(PlanError::Refused(text.into()));
         }
         if let Some(start_at) = self.start_at {
@@ -309,7 +307,7 @@ impl<'a> RunPlan<'a> {
         let copies = self.spec.trace.as_ref().map_or(0, |_| self.load.copies);
         ensure_file_limit(
             self.spec.connections + self.spec.consumers + self.spec.idle_watchers + copies,
-            self.load.threads,
+            self.load.threads * self.spec.groups().len() as u32,
         )?;
         let owner = root::prepare(self.target, &self.directories())?;
         let result = self.run_load(observer);
@@ -339,12 +337,6 @@ impl<'a> RunPlan<'a> {
         all.extend(paths(0..spec.line_count(), |out, number| {
             names.line(out, number)
         }));
-        if spec.recipe == Recipe::Insert {
-            all.push(format!("{}/tables", names.root));
-            for table in 0..spec.connections * spec.outstanding {
-                all.extend(TablePaths::new(&names.root, table).initial_nodes());
-            }
-        }
         all
     }
 
@@ -371,50 +363,9 @@ impl<'a> RunPlan<'a> {
         })
     }
 
-    /// Runs the recipe once every idle watcher has set its watch. The watchers have their own
-    /// thread, and are not measured.
-    fn run_with_idle_watchers(
-        &self,
-        observer: &mut RunObserver<'_>,
-    ) -> Result<RunMeasurements, RunError> {
-        let count = self.spec.idle_watchers;
-        let is_over = AtomicBool::new(false);
-        let (responses, watching) = mpsc::channel();
-        let settings = WorkerSettings {
-            reconnect: self.reconnects(),
-            ..self.worker_settings((0, 1), count, 1)
-        };
-        let workers = vec![(settings, IdleWatchers::new(self.paths().root, responses))];
-        std::thread::scope(|scope| {
-            let until = PhaseEnd::Elapsed(Duration::from_secs(u32::MAX.into()));
-            let target = self.target;
-            let is_over = &is_over;
-            let watchers =
-                scope.spawn(move || run_unmeasured(target, workers, until, &mut |_| {}, is_over));
-            // The channel closes if the watchers fail, and their result says why.
-            let has_started = watching.iter().take(count as usize).count() == count as usize;
-            let measured = has_started.then(|| self.run_recipe(observer));
-            is_over.store(true, Ordering::Relaxed);
-            let watched = watchers
-                .join()
-                .expect("the watchers' thread does not panic");
-            let mut measured = match measured {
-                Some(measured) => measured?,
-                None => return watched,
-            };
-            match watched {
-                Ok(watched) => measured.tally.add_violations(&watched.tally),
-                Err(RunError::Interrupted) => {}
-                Err(error) => return Err(error),
-            }
-            Ok(measured)
-        })
-    }
-
     fn run_recipe(&self, observer: &mut RunObserver<'_>) -> Result<RunMeasurements, RunError> {
         Ok(match self.spec.recipe {
             Recipe::Mix => self.measure(|plan, part| Mix::new(plan.mix(part)), observer)?,
-            Recipe::Idle => self.measure(|_, _| Idle, observer)?,
             Recipe::Storm => self.measure(|_, _| Storm, observer)?,
             Recipe::Lock => {
                 let holders: Holders =
@@ -432,36 +383,13 @@ impl<'a> RunPlan<'a> {
                 )?
             }
             Recipe::Queue => self.measure(RunPlan::queue, observer)?,
-            Recipe::Discovery => {
-                let directory = DiscoveryShared::new(self.spec.connections);
-                self.measure(
-                    |plan, part| {
-                        Discovery::new(plan.paths(), plan.numbers(part), directory.clone())
-                    },
-                    observer,
-                )?
-            }
             Recipe::Registry => self.measure(RunPlan::registry, observer)?,
             Recipe::Feed => {
                 let shared = FeedShared::new(self.paths(), self.spec);
                 self.measure(|plan, part| plan.feed(shared.clone(), part), observer)?
             }
-            Recipe::Insert => self.measure(RunPlan::insert, observer)?,
-            Recipe::Described => {
-                let root = self.paths().root;
-                let filler = Filler::new(self.spec.data_bytes_max());
-                self.measure(
-                    |plan, part| {
-                        Described::new(
-                            root.clone(),
-                            plan.spec,
-                            plan.numbers(part),
-                            filler.clone(),
-                            plan.load.seed,
-                        )
-                    },
-                    observer,
-                )?
+            Recipe::Tasks | Recipe::Insert | Recipe::Discovery | Recipe::Idle => {
+                self.run_tasks(observer)?
             }
             Recipe::Replay => unreachable!("a trace has its own kind of run"),
         })
@@ -500,15 +428,8 @@ impl<'a> RunPlan<'a> {
 
     fn prefill(&self, observer: &mut RunObserver<'_>) -> Result<(), PlanError> {
         let spec = self.spec;
-        if spec.recipe == Recipe::Described {
-            let root = self.paths().root;
-            let nodes = starting_tree(&spec.node, spec.actors(), &spec.size).map(Ok);
-            return self.create_tree(
-                nodes,
-                |path, out| out.extend([&root, path]),
-                &Filler::new(spec.data_bytes_max()),
-                observer,
-            );
+        if spec.has_tasks() {
+            self.create_nodes(observer)?;
         }
         if spec.keys == 0 && spec.population == 0 {
             return Ok(());
@@ -587,25 +508,18 @@ impl<'a> RunPlan<'a> {
         )
     }
 
-    fn insert(&self, part: u32) -> Insert {
-        Insert::new(
-            &self.paths().root,
-            self.spec.size.clone(),
-            self.numbers(part),
-            self.spec.outstanding,
-        )
-    }
-
-    fn registry(&self, part: u32) -> Registry {
-        let numbers = self.numbers(part);
-        let keys = self.keys_of(&numbers);
-        Registry::new(
-            self.paths(),
-            self.spec.size.clone(),
-            keys,
-            numbers.len(),
-            self.spec.watches,
-        )
+    /// Every connection writes its own keys, and watches those of others.
+    fn registry(&self, part: u32) -> Mix {
+        let plan = self.mix(part);
+        Mix::new(MixPlan {
+            operations: vec![MixEntry::single(OperationKind::Set)],
+            watch: WatchCounts {
+                data: self.spec.watches.min(plan.keys.len() as u32),
+                ..WatchCounts::default()
+            },
+            watch_op: Op::Get,
+            ..plan
+        })
     }
 
     fn mix(&self, part: u32) -> MixPlan {
@@ -620,9 +534,32 @@ impl<'a> RunPlan<'a> {
             operations: self.spec.operation.clone(),
             pick: self.spec.pick,
             watch: self.spec.watch,
+            watch_op: Op::Watch,
             access: self.access(),
             one_server: self.target.servers.len() == 1,
             seed: self.load.seed,
+        }
+    }
+
+    /// Returns the settings of a worker that applies its part of the load on `connections`.
+    fn load_settings(&self, (part, parts): (u32, u32), connections: u32) -> WorkerSettings {
+        let load = self.load;
+        let settings = self.worker_settings((part, parts), connections, self.spec.outstanding);
+        let count = settings.connections as u64;
+        WorkerSettings {
+            first_number: settings.first_number + partition(self.spec.consumers, part, parts).start,
+            connections: settings.connections + self.consumers(part),
+            passive: self.consumers(part),
+            ops_max: load
+                .ops
+                .map(|ops| (ops * count).div_ceil(u64::from(connections))),
+            reconnect: self.reconnects(),
+            storm: self.spec.recipe == Recipe::Storm,
+            herd_ns: u64::from(self.spec.herd_ms) * 1_000_000,
+            schedule: self.schedule.clone(),
+            seed: load.seed,
+            spin: load.spin,
+            ..settings
         }
     }
 
@@ -631,31 +568,18 @@ impl<'a> RunPlan<'a> {
         workload: impl Fn(&Self, u32) -> W,
         observer: &mut RunObserver<'_>,
     ) -> Result<RunMeasurements, RunError> {
-        let load = self.load;
         let parts = self.load.threads;
-        let connections = self.spec.connections;
-        let worker = |part| {
-            let worker_settings =
-                self.worker_settings((part, parts), connections, self.spec.outstanding);
-            let count = worker_settings.connections as u64;
-            let settings = WorkerSettings {
-                first_number: worker_settings.first_number
-                    + partition(self.spec.consumers, part, parts).start,
-                connections: worker_settings.connections + self.consumers(part),
-                passive: self.consumers(part),
-                ops_max: load
-                    .ops
-                    .map(|ops| (ops * count).div_ceil(u64::from(connections))),
-                reconnect: self.reconnects(),
-                storm: self.spec.recipe == Recipe::Storm,
-                herd_ns: u64::from(self.spec.herd_ms) * 1_000_000,
-                schedule: self.schedule.clone(),
-                seed: load.seed,
-                spin: load.spin,
-                ..worker_settings
-            };
-            (settings, workload(self, part))
-        };
+        let settings = |part| self.load_settings((part, parts), self.spec.connections);
+        let workers = (0..parts).map(|part| (settings(part), workload(self, part)));
+        self.measure_workers(workers.collect(), observer)
+    }
+
+    fn measure_workers<W: Workload>(
+        &self,
+        workers: Vec<(WorkerSettings, W)>,
+        observer: &mut RunObserver<'_>,
+    ) -> Result<RunMeasurements, RunError> {
+        let load = self.load;
         let until = if load.ops.is_some() {
             PhaseEnd::Finished
         } else {
@@ -667,7 +591,7 @@ impl<'a> RunPlan<'a> {
             until,
             limit: self.target.limit,
         };
-        self.run_measured((0..parts).map(worker).collect(), phases, observer)
+        self.run_measured(workers, phases, observer)
     }
 
     /// Returns the sources of the servers' figures.

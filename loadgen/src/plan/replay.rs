@@ -153,10 +153,9 @@ impl RunPlan<'_> {
                 connections: copies.len() * lanes as usize,
                 connections_per_server,
                 storm: true,
-                schedule: pace.offered_per_s().map(|rate| Schedule {
-                    steps: vec![RateStep { rate, length: None }],
-                    arrivals: self.load.arrivals,
-                }),
+                schedule: pace
+                    .offered_per_s()
+                    .map(|rate| Schedule::steady(rate, self.load.arrivals)),
                 spin: self.load.spin,
                 ..self.worker_settings((part, parts), 0, outstanding)
             };

@@ -117,7 +117,11 @@ impl Report {
     pub(crate) fn fell_behind(&self, offered_per_s: f64) -> bool {
         let timed = self.all.as_ref().map_or(0, |all| all.ops);
         let due = (timed - self.count_of(Op::Notify)) as f64;
-        let expected = offered_per_s * self.seconds;
+        let expected = if self.has_tasks {
+            0.0
+        } else {
+            offered_per_s * self.seconds
+        };
         self.ops as f64 + IN_FLIGHT < COMPLETED * due.max(expected - DEVIATIONS * expected.sqrt())
     }
 

@@ -37,50 +37,50 @@ fn spread(mut values: Vec<f64>) -> Option<(f64, f64, f64)> {
 }
 
 /// A compared quantity: its name, accessor and formatter.
-type Measure = (&'static str, fn(&Report) -> Option<f64>, fn(f64) -> String);
+type Measure = (
+    String,
+    Box<dyn Fn(&Report) -> Option<f64>>,
+    fn(f64) -> String,
+);
 
-const MEASURES: [Measure; 8] = [
-    ("ops/s", |report| Some(report.ops_per_s), si),
-    (
-        "p50",
-        |report| report.all.as_ref().map(|all| all.p50_us),
-        us_text,
-    ),
-    (
-        "p99",
-        |report| report.all.as_ref().map(|all| all.p99_us),
-        us_text,
-    ),
-    (
-        "p99.9",
-        |report| report.all.as_ref().map(|all| all.p999_us),
-        us_text,
-    ),
-    (
-        "longest stall",
-        |report| Some(report.longest_stall_ms * 1000.0),
-        us_text,
-    ),
-    (
-        "recovery",
-        |report| longest_recovery_s(report).map(|seconds| seconds * 1e6),
-        us_text,
-    ),
-    (
-        "server CPU us/op",
-        |report| report.server_cpu_us_per_op,
-        |us| format!("{us:.2}"),
-    ),
-    (
-        "server RSS MB",
-        |report| {
-            report
-                .server_rss_after_bytes
-                .map(|bytes| bytes as f64 / 1e6)
-        },
-        |mb| format!("{mb:.0}"),
-    ),
-];
+fn measures(sides: &[SideReports]) -> Vec<Measure> {
+    let measure = |name: &str, value: fn(&Report) -> Option<f64>, shown: fn(f64) -> String| {
+        (name.to_string(), Box::new(value) as Box<_>, shown)
+    };
+    let mut measures: Vec<Measure> = vec![
+        measure("ops/s", |run| Some(run.ops_per_s), si),
+        measure("p50", |run| Some(run.all.as_ref()?.p50_us), us_text),
+        measure("p99", |run| Some(run.all.as_ref()?.p99_us), us_text),
+        measure("p99.9", |run| Some(run.all.as_ref()?.p999_us), us_text),
+        measure(
+            "longest stall",
+            |run| Some(run.longest_stall_ms * 1e3),
+            us_text,
+        ),
+        measure(
+            "recovery",
+            |run| Some(longest_recovery_s(run)? * 1e6),
+            us_text,
+        ),
+        measure(
+            "server CPU us/op",
+            |run| run.server_cpu_us_per_op,
+            |us| format!("{us:.2}"),
+        ),
+        measure(
+            "server RSS MB",
+            |run| Some(run.server_rss_after_bytes? as f64 / 1e6),
+            |mb| format!("{mb:.0}"),
+        ),
+    ];
+    let tasks = sides[0].reports.iter().flat_map(|run| run.tasks.keys());
+    for task in BTreeSet::from_iter(tasks.cloned()) {
+        let name = format!("{task}.p99");
+        let value = move |run: &Report| Some(run.tasks.get(&task)?.p99_us);
+        measures.push((name, Box::new(value), us_text));
+    }
+    measures
+}
 
 /// Returns the longest recovery from a command of `--at`. Without a recovery, the rest of the run
 /// counts.
@@ -92,14 +92,14 @@ fn longest_recovery_s(report: &Report) -> Option<f64> {
         .reduce(f64::max)
 }
 
-/// Returns the ratio of `other` to `first` for each measure that both have. `compared` is the total
-/// number of ratios, for the Bonferroni correction.
-fn ratios(
-    first: &SideReports,
-    other: &SideReports,
-    compared: usize,
-) -> Vec<(&'static str, Option<Ratio>)> {
-    let ratio = |(name, value, _): &Measure| {
+/// Returns the ratio of `other` to the first side for each measure that both have.
+fn ratios(sides: &[SideReports], other: &SideReports) -> Vec<(String, Option<Ratio>)> {
+    let first = &sides[0];
+    let measures = measures(sides);
+    let has = |(_, value, _): &&Measure| first.reports.iter().any(|run| value(run).is_some());
+    // The total number of ratios, for the Bonferroni correction.
+    let compared = (measures.iter().filter(has).count() * (sides.len() - 1)).max(1);
+    let ratio = |(name, value, _): Measure| {
         let pairs: Vec<(f64, f64)> = first
             .reports
             .iter()
@@ -108,19 +108,9 @@ fn ratios(
             .collect();
         // A refusal is faster than the work, so wrong results make every figure meaningless.
         let is_comparable = first.errors() == 0 && other.errors() == 0;
-        (*name, Ratio::of(&pairs, compared).filter(|_| is_comparable))
+        (name, Ratio::of(&pairs, compared).filter(|_| is_comparable))
     };
-    MEASURES.iter().map(ratio).collect()
-}
-
-fn compared(sides: &[SideReports]) -> usize {
-    let has = |(_, value, _): &&Measure| {
-        sides[0]
-            .reports
-            .iter()
-            .any(|report| value(report).is_some())
-    };
-    (MEASURES.iter().filter(has).count() * (sides.len() - 1)).max(1)
+    measures.into_iter().map(ratio).collect()
 }
 
 /// Returns why the ratios of these sides cannot be trusted, or `None` if they can.
@@ -142,7 +132,6 @@ fn unreliable_because(first: &SideReports, other: &SideReports) -> Option<String
 /// side with a correct first one.
 pub(crate) fn verdicts(sides: &[SideReports]) -> Vec<String> {
     let first = &sides[0];
-    let compared = compared(sides);
     let verdict = |other: &SideReports| {
         let rounds = first.reports.len().min(other.reports.len());
         if rounds < 2 {
@@ -151,7 +140,7 @@ pub(crate) fn verdicts(sides: &[SideReports]) -> Vec<String> {
                 other.name, first.name
             );
         }
-        let different = ratios(first, other, compared)
+        let different = ratios(sides, other)
             .into_iter()
             .filter_map(|(name, ratio)| Some((name, ratio?)));
         let different: Vec<String> = different
@@ -264,16 +253,12 @@ pub(crate) fn rows(sides: &[SideReports]) -> Vec<Vec<String>> {
         );
         rows.push(row);
     }
-    let compared = compared(sides);
-    let ratios: Vec<_> = sides[1..]
-        .iter()
-        .map(|side| ratios(&sides[0], side, compared))
-        .collect();
-    for (number, (name, value, shown)) in MEASURES.into_iter().enumerate() {
+    let ratios: Vec<_> = sides[1..].iter().map(|side| ratios(sides, side)).collect();
+    for (number, (name, value, shown)) in measures(sides).into_iter().enumerate() {
         let mut row = vec![name.to_string()];
         for (at, side) in sides.iter().enumerate() {
             row.push(
-                match spread(side.reports.iter().filter_map(value).collect()) {
+                match spread(side.reports.iter().filter_map(&value).collect()) {
                     Some((median, min, max)) => {
                         format!("{} ({} to {})", shown(median), shown(min), shown(max))
                     }
@@ -374,10 +359,10 @@ pub(crate) fn text(sides: &[SideReports]) -> String {
 /// Formats the comparison as one line of JSON.
 pub(crate) fn json(sides: &[SideReports]) -> String {
     let of_side = |side: &SideReports| {
-        let ratios = ratios(&sides[0], side, compared(sides))
+        let ratios = ratios(sides, side)
             .into_iter()
             .filter_map(|(measure, ratio)| Some((measure, ratio?)));
-        let entry = |(measure, ratio): (&str, Ratio)| {
+        let entry = |(measure, ratio): (String, Ratio)| {
             let significant = ratio.is_significant();
             json!({
                 "side": side.name,

@@ -1,7 +1,7 @@
 //! Report files for other tools: per-second CSV, a Markdown table, and the latency distribution as
 //! `.hgrm`. All derive from the same values as the JSON report.
 
-use super::{Report, qualified, us_text};
+use super::{LatencySummary, Report, qualified, us_text};
 use falconer_host::table::markdown_table;
 use std::fmt::Write;
 
@@ -18,42 +18,41 @@ pub(crate) fn csv(report: &Report) -> String {
     out
 }
 
-/// Formats the title and a Markdown table with one row per operation type.
-pub(crate) fn md(report: &Report) -> String {
-    let mut rows = vec![
-        [
-            "operation",
-            "count",
-            "p50",
-            "p90",
-            "p99",
-            "p99.9",
-            "p99.99",
-            "max",
-        ]
-        .map(str::to_string)
-        .to_vec(),
+/// Returns a table with a row for each named summary.
+pub(super) fn latency_rows<'a>(
+    all: impl IntoIterator<Item = (impl ToString, &'a LatencySummary)>,
+) -> Vec<Vec<String>> {
+    let header = [
+        "operation",
+        "count",
+        "p50",
+        "p90",
+        "p99",
+        "p99.9",
+        "p99.99",
+        "max",
     ];
-    let all = report
-        .all
-        .iter()
-        .map(|latency| ("all".to_string(), latency));
-    let each = report
-        .operations
-        .iter()
-        .map(|(name, op)| (name.clone(), &op.response));
-    let recorded = report
-        .recorded_and_replayed()
-        .into_iter()
-        .flat_map(|(recorded, replayed)| {
-            [("replayed".into(), replayed), ("recorded".into(), recorded)]
-        });
-    for (name, l) in all.chain(each).chain(recorded) {
+    let mut rows = vec![header.map(String::from).to_vec()];
+    for (name, l) in all {
         let times = [
             l.p50_us, l.p90_us, l.p99_us, l.p999_us, l.p9999_us, l.max_us,
         ]
         .map(us_text);
-        rows.push([vec![name, l.ops.to_string()], times.to_vec()].concat());
+        rows.push([vec![name.to_string(), l.ops.to_string()], times.to_vec()].concat());
+    }
+    rows
+}
+
+/// Formats the title and a Markdown table with one row per operation type and task.
+pub(crate) fn md(report: &Report) -> String {
+    let mut latencies = Vec::from_iter(report.all.iter().map(|all| ("all", all)));
+    latencies.extend(
+        report
+            .named_latencies()
+            .map(|(name, times)| (name.as_str(), times)),
+    );
+    if let Some((recorded, replayed)) = report.recorded_and_replayed() {
+        latencies.extend([("replayed", replayed), ("recorded", recorded)]);
     }
     let mut out = format!("{}\n\n    {}\n\n", report.title, report.header.command);
     if let Some(headline) = report.wrong_headline() {
@@ -81,7 +80,7 @@ pub(crate) fn md(report: &Report) -> String {
         out += &markdown_table(&curve_rows(report));
         out += "\n";
     }
-    out += &markdown_table(&rows);
+    out += &markdown_table(&latency_rows(latencies));
     out
 }
 
@@ -138,7 +137,6 @@ pub(crate) fn hgrm(report: &Report) -> String {
 mod tests {
     use super::*;
     use crate::coordinator::SecondStats;
-    use crate::report::LatencySummary;
 
     fn report() -> Report {
         let all = LatencySummary {

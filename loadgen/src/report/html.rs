@@ -4,7 +4,9 @@
 use super::chart::{Axis, Chart, ChartSeries, Scale, bars};
 use super::compare::{self, SideReports};
 use super::curve::{objective_charts, series};
+use super::files::latency_rows;
 use super::{Bottleneck, Limit, Report, curve_rows, qualified, si, us_text};
+use crate::actions::ActionResult;
 use crate::coordinator::SecondStats;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
@@ -171,78 +173,36 @@ fn recorded_latency(report: &Report) -> Markup {
     let Some((recorded, replayed)) = report.recorded_and_replayed() else {
         return Markup::default();
     };
-    let mut rows = vec![
-        ["", "p50", "p90", "p99", "p99.9", "max"]
-            .map(String::from)
-            .to_vec(),
-    ];
-    for (name, l) in [("recorded", recorded), ("replayed", replayed)] {
-        let times = [l.p50_us, l.p90_us, l.p99_us, l.p999_us, l.max_us].map(us_text);
-        rows.push([vec![name.into()], times.to_vec()].concat());
-    }
+    let rows = latency_rows([("recorded", recorded), ("replayed", replayed)]);
     table_section("Time from request to response", &rows)
 }
 
 fn over_time(report: &Report) -> Markup {
-    let series = |value: fn(&SecondStats) -> f64| {
-        report
-            .rows
-            .iter()
-            .map(|row| (f64::from(row.second), value(row)))
-            .collect()
+    let series = |name, value: fn(&SecondStats) -> f64| {
+        let point = |row: &SecondStats| (f64::from(row.second), value(row));
+        let points = report.rows.iter().map(point).collect();
+        ChartSeries { name, points }
     };
-    let events: Vec<(f64, String)> = report
-        .actions
-        .iter()
-        .map(|action| (action.at_s, action.command.clone()))
-        .collect();
-    let chart = |lines, y| {
-        Chart {
-            events: events.clone(),
-            ..Chart::new(lines, SECONDS, y)
-        }
-        .svg()
+    let event = |action: &ActionResult| (action.at_s, action.command.clone());
+    let chart = |lines, y| Chart {
+        events: report.actions.iter().map(event).collect(),
+        ..Chart::new(lines, SECONDS, y)
     };
-    let operations = vec![ChartSeries {
-        name: "operations per second",
-        points: series(|row| row.ops as f64),
-    }];
+    let operations = vec![series("operations per second", |row| row.ops as f64)];
     let latencies = vec![
-        ChartSeries {
-            name: "p50",
-            points: series(|row| row.p50_us),
-        },
-        ChartSeries {
-            name: "p99",
-            points: series(|row| row.p99_us),
-        },
-        ChartSeries {
-            name: "max",
-            points: series(|row| row.max_us),
-        },
+        series("p50", |row| row.p50_us),
+        series("p99", |row| row.p99_us),
+        series("max", |row| row.max_us),
     ];
     html! {
-        (section("Throughput over time", &chart(operations, COUNT)))
-        (section("Latency over time", &chart(latencies, LATENCY)))
+        (section("Throughput over time", &chart(operations, COUNT).svg()))
+        (section("Latency over time", &chart(latencies, LATENCY).svg()))
     }
 }
 
 fn operations(report: &Report) -> Markup {
-    let mut rows = vec![
-        ["operation", "count", "p50", "p90", "p99", "p99.9", "max"]
-            .map(str::to_string)
-            .to_vec(),
-    ];
-    let each = report
-        .operations
-        .iter()
-        .map(|(name, operation)| (name, &operation.response))
-        .chain(&report.servers);
-    for (name, l) in each {
-        let times = [l.p50_us, l.p90_us, l.p99_us, l.p999_us, l.max_us].map(us_text);
-        rows.push([vec![name.clone(), si(l.ops as f64)], times.to_vec()].concat());
-    }
-    table_section("By operation and server", &rows)
+    let rows = latency_rows(report.named_latencies().chain(&report.servers));
+    table_section("By operation, task and server", &rows)
 }
 
 fn percent(value: f64) -> String {

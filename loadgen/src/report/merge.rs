@@ -37,6 +37,8 @@ pub(crate) struct JointRun {
     roots: Vec<String>,
     /// Response and service times.
     operations: BTreeMap<Op, (Buckets, Buckets)>,
+    #[serde(default)]
+    tasks: BTreeMap<String, Buckets>,
     servers: BTreeMap<String, Buckets>,
     /// Operations completed in each 100 ms.
     #[serde(default)]
@@ -67,6 +69,11 @@ impl JointRun {
             start_at,
             roots,
             operations,
+            tasks: tally
+                .tasks
+                .iter()
+                .map(|(name, all)| (name.clone(), buckets(all)))
+                .collect(),
             servers: by_server,
             ticks: tally.ticks.clone(),
         }
@@ -92,6 +99,9 @@ pub(crate) fn combine(reports: &[(String, Report)]) -> Report {
             let times: &mut OpLatencies = tally.ops.entry(*op).or_default();
             add_buckets(&mut times.response, response);
             add_buckets(&mut times.service, service);
+        }
+        for (name, buckets) in &run.tasks {
+            add_buckets(tally.task(name), buckets);
         }
         tally
             .ticks
@@ -231,6 +241,7 @@ impl Report {
         self.header.has_cold_jvm |= other.header.has_cold_jvm;
         self.expiries += other.expiries;
         self.events += other.events;
+        self.has_tasks |= other.has_tasks;
         self.events_unchecked |= other.events_unchecked;
         match (&mut self.replay, &other.replay) {
             (Some(sum), Some(replay)) => sum.results.add(&replay.results),

@@ -170,6 +170,11 @@ pub(crate) struct Report {
     pub read: Option<LatencySummary>,
     pub write: Option<LatencySummary>,
     pub operations: BTreeMap<String, OpReport>,
+    /// The named tasks, each from its due time to its last response, without its pauses.
+    pub tasks: BTreeMap<String, LatencySummary>,
+    /// The offered rate is nominal, because tasks may end early.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_tasks: bool,
     pub servers: BTreeMap<String, LatencySummary>,
     /// Response times by the names that a condition can use. A saved report lacks them.
     #[serde(skip)]
@@ -380,20 +385,26 @@ impl Report {
         self.service = LatencySummary::of(&all.service);
         self.read = LatencySummary::of(&read);
         self.write = LatencySummary::of(&write);
-        let each = tally
-            .ops
-            .iter()
-            .map(|(op, times)| (op.name(), &times.response));
-        self.histograms = each
-            .chain([("all", &all.response), ("read", &read), ("write", &write)])
-            .filter(|(_, histogram)| !histogram.is_empty())
-            .map(|(name, histogram)| (name.into(), histogram.clone()))
+        let operations = tally.ops.iter();
+        self.operations = operations
+            .clone()
+            .filter_map(|(op, times)| Some((kebab(op), op_report(times)?)))
             .collect();
-        self.operations = tally
-            .ops
-            .iter()
-            .filter_map(|(op, times)| Some((op.name().to_string(), op_report(times)?)))
+        let tasks = tally.tasks.iter();
+        self.tasks = tasks
+            .filter_map(|(name, all)| Some((name.clone(), LatencySummary::of(all)?)))
             .collect();
+        self.histograms = tally.tasks.clone();
+        self.histograms
+            .extend(operations.map(|(op, times)| (kebab(op), times.response.clone())));
+        let sums = [
+            ("all", all.response.clone()),
+            ("read", read),
+            ("write", write),
+        ];
+        self.histograms
+            .extend(sums.map(|(name, sum)| (name.into(), sum)));
+        self.histograms.retain(|_, histogram| !histogram.is_empty());
         self.unsent = self.count_of(Op::Unsent);
         self.spectrum = spectrum(&all.response);
         self.service_spectrum = spectrum(&all.service);
@@ -412,7 +423,7 @@ impl Report {
         // waited, so it must not lower the result.
         if let Some(unsent) = self
             .histograms
-            .get(Op::Unsent.name())
+            .get(&kebab(&Op::Unsent))
             .filter(|_| name != "all")
         {
             histogram.add(unsent).expect("same bounds");
@@ -435,8 +446,16 @@ impl Report {
         report
     }
 
+    /// Returns the response times of each operation type, and then of each named task.
+    fn named_latencies(&self) -> impl Iterator<Item = (&String, &LatencySummary)> {
+        let operations = self.operations.iter();
+        operations
+            .map(|(name, op)| (name, &op.response))
+            .chain(&self.tasks)
+    }
+
     fn count_of(&self, op: Op) -> u64 {
-        let times = self.operations.get(op.name());
+        let times = self.operations.get(&kebab(&op));
         times.map_or(0, |times| times.response.ops)
     }
 

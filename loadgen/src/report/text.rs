@@ -190,14 +190,10 @@ fn latency_lines(f: &mut String, report: &Report) {
     if let Some(service) = &report.service {
         let _ = writeln!(f, "  service      {}", quantiles(service));
     }
-    if report.operations.len() > 1 {
-        for (name, op) in &report.operations {
-            let _ = writeln!(
-                f,
-                "    {name:10} {}  ({})",
-                quantiles(&op.response),
-                si(op.response.ops as f64)
-            );
+    if report.named_latencies().count() > 1 {
+        for (name, latency) in report.named_latencies() {
+            let count = si(latency.ops as f64);
+            let _ = writeln!(f, "    {name:10} {}  ({count})", quantiles(latency));
         }
     }
     if report.servers.len() > 1 {

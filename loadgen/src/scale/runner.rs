@@ -80,6 +80,7 @@ impl<'a> Runner<'a> {
 
     fn measure(&mut self, trial: &Trial) -> Result<Run, PlanError> {
         let (name, spec) = &self.workloads[trial.workload.index];
+        let is_raised = trial.load.outstanding != spec.outstanding;
         let spec = WorkloadSpec {
             connections: trial.load.connections,
             outstanding: trial.load.outstanding,
@@ -87,7 +88,9 @@ impl<'a> Runner<'a> {
         };
         // Generators on other hosts take the load from the flags.
         let flags = LoadArgs {
-            outstanding: Some(trial.load.outstanding),
+            outstanding: is_raised
+                .then_some(trial.load.outstanding)
+                .or(self.flags.outstanding),
             ..self.flags.clone()
         };
         let name_settings = |error| match error {

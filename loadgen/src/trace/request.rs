@@ -144,6 +144,9 @@ pub(crate) struct TraceOp {
     /// The request of ClickHouse Keeper that the client sent. `kind` has the same effect.
     #[serde(default, skip_serializing_if = "is_default")]
     pub sent_as: Option<Extension>,
+    /// Varies the data that a task writes.
+    #[serde(skip)]
+    pub label: u32,
 }
 
 impl std::fmt::Display for TraceOp {

@@ -43,6 +43,24 @@ impl<W: Workload> Worker<W> {
         }
     }
 
+    pub(super) fn start_load(&mut self, index: usize, now_ns: u64) {
+        let mut handle = self.links[index].handle(index, &mut self.meter, now_ns);
+        self.workload.start_load(&mut handle);
+        self.refill(index, now_ns);
+    }
+
+    /// Continues the operations whose pauses are over. The drain waits for no pause.
+    pub(super) fn end_pauses(&mut self, now_ns: u64) {
+        while let Some((wake_ns, index)) = self.workload.next_wake()
+            && (wake_ns <= now_ns || self.run_phase == RunPhase::Drain)
+        {
+            let mut handle = self.links[index].handle(index, &mut self.meter, now_ns);
+            self.workload.wake(&mut handle);
+            self.after_replies(index, now_ns);
+            self.dirty.push(index);
+        }
+    }
+
     /// Distributes the backlog round-robin over the connections with capacity.
     pub(super) fn spread_backlog(&mut self, now_ns: u64) {
         let mut full = 0;
@@ -90,14 +108,7 @@ impl<W: Workload> Worker<W> {
     pub(super) fn refill(&mut self, index: usize, now_ns: u64) {
         if self.settings.schedule.is_none() && !W::HAS_OWN_SCHEDULE {
             while !self.finished && self.has_capacity(index) {
-                self.begin(
-                    index,
-                    OpTiming {
-                        due_ns: now_ns,
-                        begun_ns: now_ns,
-                    },
-                    now_ns,
-                );
+                self.begin(index, OpTiming::at(now_ns), now_ns);
             }
             return;
         }

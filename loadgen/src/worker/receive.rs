@@ -122,9 +122,9 @@ impl<W: Workload> Worker<W> {
                             body: reply.body,
                         },
                     ),
-                    Incoming::Watch { event, .. } => {
+                    Incoming::Watch { event, zxid } => {
                         handle.meter.tally.events += 1;
-                        workload.event(&mut handle, &event);
+                        workload.event(&mut handle, &event, zxid);
                     }
                     Incoming::Feed { message, .. } => workload.feed(&mut handle, &message),
                 }

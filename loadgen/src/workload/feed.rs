@@ -8,6 +8,7 @@ use super::feed_check::{CHILD, FeedChecker, KeyHistory, Undelivered, WriteHistor
 use super::{ConnectionHandle, KeyEntry, Ledger, Workload};
 use crate::acl::default_acl;
 use crate::content::{Content, NodePaths};
+use crate::meter::Meter;
 use crate::operation::{OpTiming, Reply};
 use crate::spec::WorkloadSpec;
 use crate::stats::{Op, Violation, ViolationKind};
@@ -134,10 +135,7 @@ impl Feed {
             credit_bytes: if is_waiting { 1 } else { 0 },
             progress_ms: 0,
         };
-        let timing = OpTiming {
-            due_ns: handle.now_ns,
-            begun_ns: handle.now_ns,
-        };
+        let timing = OpTiming::at(handle.now_ns);
         handle.session.send_feed(
             &FeedRequest::Start(params),
             Some((FeedSent::Start, timing)),
@@ -171,10 +169,7 @@ impl Feed {
                 }
             },
             _ => {
-                return Err(Violation::new(
-                    ViolationKind::Malformed,
-                    format!("key {key}: malformed response"),
-                ));
+                return Err(Violation::malformed(format!("key {key}")));
             }
         };
         self.shared
@@ -381,7 +376,7 @@ impl Workload for Feed {
         true
     }
 
-    fn unfinished(&self) -> Option<Violation> {
+    fn finish(&mut self, meter: &mut Meter) {
         let behind = self
             .consumers
             .iter()
@@ -390,7 +385,9 @@ impl Workload for Feed {
         let text = format!(
             "feed: {behind} consumers did not reach the last write within --reply-timeout-ms"
         );
-        (behind > 0).then(|| Violation::new(ViolationKind::LostEvent, text))
+        if behind > 0 {
+            meter.violation(Violation::new(ViolationKind::LostEvent, text));
+        }
     }
 
     /// A version that a feed has shown must exist, or the server has delivered an uncommitted

@@ -2,7 +2,7 @@
 //! initial nodes.
 
 use super::table::{FILLED_LEAVES, TablePaths};
-use super::{ConnectionHandle, Ledger, Workload};
+use super::{ConnectionHandle, Workload};
 use crate::acl::EncodedAcl;
 use crate::content::{Content, NodePaths, SizeDistribution};
 use crate::operation::{OpTiming, Reply};
@@ -142,18 +142,11 @@ impl Workload for Fill {
                     ViolationKind::Path,
                     format!("created {path:?} instead of {:?}", self.path),
                 )),
-                Err(_) => Err(Violation::new(
-                    ViolationKind::Malformed,
-                    format!("create {}: malformed response", self.path),
-                )),
+                Err(_) => Err(Violation::malformed(format!("create {}", self.path))),
             },
             code => Err(handle.bad_code(&format!("create {}", self.path), code)),
         };
         handle.ended(Op::Create, reply.timing, result);
-    }
-
-    fn ledger(self) -> Ledger {
-        Ledger::default()
     }
 }
 

@@ -105,12 +105,7 @@ impl FinalCheck {
         };
         self.write_path(target);
         let path = &self.path;
-        let malformed = |_: Malformed| {
-            Violation::new(
-                ViolationKind::Malformed,
-                format!("final check: {path}: malformed response"),
-            )
-        };
+        let malformed = |_: Malformed| Violation::malformed(format!("final check: {path}"));
         let mut reader = JuteReader::new(body);
         match target {
             FinalCheckRequest::Sync => Ok(()),
@@ -197,10 +192,7 @@ impl Workload for FinalCheck {
     type Sent = FinalCheckRequest;
 
     fn opened(&mut self, handle: &mut ConnectionHandle<'_, FinalCheckRequest>) {
-        let timing = OpTiming {
-            due_ns: handle.now_ns,
-            begun_ns: handle.now_ns,
-        };
+        let timing = OpTiming::at(handle.now_ns);
         *handle.running += 1;
         handle.send(
             &Request::Sync {
@@ -259,10 +251,6 @@ impl Workload for FinalCheck {
             reply.timing,
             result,
         );
-    }
-
-    fn ledger(self) -> Ledger {
-        Ledger::default()
     }
 }
 

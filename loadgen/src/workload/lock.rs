@@ -100,8 +100,7 @@ impl Lock {
         claim: Claim,
         body: &[u8],
     ) -> Result<(), Violation> {
-        let numbers = sequence_numbers(body)
-            .map_err(|_| Violation::new(ViolationKind::Malformed, "lock: malformed child list"))?;
+        let numbers = sequence_numbers(body).map_err(|_| Violation::malformed("lock: list"))?;
         if !numbers.contains(&claim.counter) {
             let text = format!(
                 "lock {}: this connection's node {} is missing from the child list",
@@ -169,10 +168,7 @@ impl Lock {
         let me = self.numbers.start + handle.index as u32 + 1;
         let holder = self.holders[claim.lock as usize].swap(0, Ordering::SeqCst);
         self.write_node(claim.lock, claim.counter);
-        let timing = OpTiming {
-            due_ns: handle.now_ns,
-            begun_ns: handle.now_ns,
-        };
+        let timing = OpTiming::at(handle.now_ns);
         handle.send(
             &Request::Delete {
                 path: self.path.as_str().into(),
@@ -196,9 +192,9 @@ impl Lock {
         let claim = self.claims[handle.index][reply.context.1].expect("a reply belongs to a claim");
         match (reply.context.0, reply.err) {
             (LockStep::Create, Code::OK) => {
-                let path = JuteReader::new(reply.body).required().map_err(|_| {
-                    Violation::new(ViolationKind::Malformed, "lock: malformed create response")
-                })?;
+                let path = JuteReader::new(reply.body)
+                    .required()
+                    .map_err(|_| Violation::malformed("lock: create"))?;
                 let counter = path
                     .rsplit_once(NAME)
                     .and_then(|(_, digits)| digits.parse().ok());
@@ -294,7 +290,12 @@ impl Workload for Lock {
         }
     }
 
-    fn event(&mut self, handle: &mut ConnectionHandle<'_, ClaimStep>, event: &WatchEvent<'_>) {
+    fn event(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, ClaimStep>,
+        event: &WatchEvent<'_>,
+        _zxid: i64,
+    ) {
         let (lock, digits) = event.path.rsplit_once(NAME).unwrap_or_default();
         let counter = digits.parse().ok();
         let mut waiting = self.claims[handle.index]
@@ -344,10 +345,7 @@ mod tests {
     use falconer_wire::jute::{write_i32, write_string};
     use falconer_wire::response;
 
-    const SPAN: OpTiming = OpTiming {
-        due_ns: 0,
-        begun_ns: 0,
-    };
+    const SPAN: OpTiming = OpTiming::at(0);
 
     fn session() -> Session<ClaimStep> {
         let mut session = Session::new(9000, 0);

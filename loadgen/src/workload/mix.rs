@@ -4,19 +4,25 @@
 //! Every node has a single writer, so each write's version is known in advance and stale reads are
 //! detectable. A mix with both creates and deletes keeps the node count steady.
 
-use super::watch_tracker::{MixWatchKind, WatchFollowUp, WatchRequest, WatchTracker};
+use super::op_sender::create_mode;
+use super::watch_tracker::{Fired, WatchRequest, WatchTracker};
 use super::{ConnectionHandle, KeyEntry, Ledger, OwnEntry, Workload};
 use crate::acl::EncodedAcl;
 use crate::content::{Content, NodePaths, SizeDistribution, XorShiftRng};
+use crate::group::WatchKind;
 use crate::operation::{OpTiming, Reply};
 use crate::spec::{KeyDistribution, MixEntry, OperationKind, WatchCounts};
 use crate::stats::Op;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::request::{AclList, CreateRequest, MultiOps, Request};
 use falconer_wire::response::WatchEvent;
+use hashbrown::HashMap;
 use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
+
+/// Number of recent writes per watched key whose due times are kept.
+const REMEMBERED: usize = 256;
 
 /// The context of a request, used to verify its response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -79,7 +85,7 @@ pub(crate) enum MixSent {
 }
 
 impl MixSent {
-    pub(crate) fn op(self) -> Op {
+    fn op(self, watch_op: Op) -> Op {
         match self {
             MixSent::Get { .. } | MixSent::GetCreated { .. } => Op::Get,
             MixSent::Exists { .. } => Op::Exists,
@@ -92,7 +98,7 @@ impl MixSent {
             | MixSent::MultiCreate { .. }
             | MixSent::MultiDelete { .. } => Op::Multi,
             MixSent::MultiGet { .. } => Op::MultiRead,
-            MixSent::Watch(_) => Op::Watch,
+            MixSent::Watch(_) => watch_op,
         }
     }
 }
@@ -168,6 +174,8 @@ pub(crate) struct MixPlan {
     pub operations: Vec<MixEntry>,
     pub pick: KeyDistribution,
     pub watch: WatchCounts,
+    /// The type under which the requests for watches are reported.
+    pub watch_op: Op,
     pub access: EncodedAcl,
     /// True with a single server, where a version seen by one connection must be visible to all.
     pub one_server: bool,
@@ -184,6 +192,8 @@ pub(crate) struct Mix {
     /// Oldest first. Kept only for [`KeyDistribution::Latest`].
     pub(super) created: Vec<CreatedNode>,
     pub(super) tracker: WatchTracker,
+    /// By offset of a watched key, the version and the due time of its recent writes.
+    watched_writes: HashMap<usize, Vec<(i64, u64)>>,
     weights: u32,
     /// True if the mix has both creates and deletes, which are then kept in balance.
     balanced: bool,
@@ -205,7 +215,12 @@ impl Mix {
         let grows = has(|kind| matches!(kind, OperationKind::Create | OperationKind::MultiCreate));
         let shrinks =
             has(|kind| matches!(kind, OperationKind::Delete | OperationKind::MultiDelete));
+        let watched = plan.numbers.len() * (plan.watch.data + plan.watch.persistent) as usize;
+        let recent_writes = |offset| (offset, vec![(0, 0); REMEMBERED]);
         Mix {
+            watched_writes: (0..watched.min(plan.keys.len()))
+                .map(recent_writes)
+                .collect(),
             content: Content::new(plan.sizes.clone()),
             keys: vec![MixKey::default(); plan.keys.len()],
             own: plan
@@ -234,14 +249,10 @@ impl Mix {
     }
 
     fn next_operation(&mut self) -> MixEntry {
-        let mut point = self.rng.below(self.weights);
-        for operation in &self.plan.operations {
-            match point.checked_sub(operation.weight) {
-                None => return *operation,
-                Some(rest) => point = rest,
-            }
-        }
-        unreachable!("the weights add up")
+        let operations = &self.plan.operations;
+        operations[self
+            .rng
+            .weighted(self.weights, operations.iter().map(|entry| entry.weight))]
     }
 
     /// Turns a create into a delete if the connection has too many nodes, and a delete into a
@@ -270,10 +281,7 @@ impl Mix {
             KeyDistribution::Uniform => self.rng.below(count),
             KeyDistribution::One => 0,
             KeyDistribution::Zipf(skew) | KeyDistribution::Latest(skew) => {
-                let power = 1.0 - skew;
-                let timing = (f64::from(count) + 1.0).powf(power) - 1.0;
-                let rank = (1.0 + (1.0 - self.rng.unit()) * timing).powf(1.0 / power) as u32;
-                rank.saturating_sub(1).min(count - 1)
+                self.rng.zipf(count, skew)
             }
         }
     }
@@ -365,11 +373,20 @@ impl Mix {
         let known = &mut self.keys[offset];
         known.sent = known.sent.wrapping_add(1);
         let label = known.sent;
-        self.tracker
-            .expect_change(offset, known.version_range().1, timing.due_ns);
+        if let Some(writes) = self.watched_writes.get_mut(&offset) {
+            let version = known.version_range().1;
+            writes[version as usize % REMEMBERED] = (version.into(), timing.due_ns);
+        }
         self.plan.paths.key(&mut self.path, key);
         self.content.write(key, label, &mut self.data);
         (key, label)
+    }
+
+    /// Returns the due time of the write that produced a version of the key at `offset`.
+    fn due_ns(&self, (offset, version): (usize, i64)) -> Option<u64> {
+        let (written, due_ns) = self.watched_writes.get(&offset)?[version as usize % REMEMBERED];
+        // A later write may have taken its place.
+        (written == version).then_some(due_ns)
     }
 
     fn send_set(&mut self, handle: &mut ConnectionHandle<'_, MixSent>, timing: OpTiming) {
@@ -392,12 +409,6 @@ impl Mix {
         operation: MixEntry,
     ) {
         let number = self.plan.numbers.start + handle.index as u32;
-        let mode = match (operation.ephemeral, operation.sequential) {
-            (false, false) => CreateMode::Persistent,
-            (true, false) => CreateMode::Ephemeral,
-            (false, true) => CreateMode::PersistentSequential,
-            (true, true) => CreateMode::EphemeralSequential,
-        };
         let own = &mut self.own[handle.index];
         let sent = if operation.sequential {
             own.in_flight += 1;
@@ -416,7 +427,7 @@ impl Mix {
             path: self.path.as_str().into(),
             data: Some(&self.data),
             acl: self.plan.access.list(),
-            mode,
+            mode: create_mode(operation.ephemeral, operation.sequential),
         };
         handle.send(&Request::Create(create), sent, timing);
     }
@@ -468,7 +479,7 @@ impl Mix {
             let first = self.plan.numbers.start;
             let own = &self.own;
             let watch = self.tracker.watch(handle.index, slot);
-            if watch.kind == MixWatchKind::Exist {
+            if watch.kind == WatchKind::Exist {
                 paths.own(&mut watch.path, first + watch.at as u32, own[watch.at].next);
             }
         }
@@ -556,40 +567,31 @@ fn tracker(plan: &MixPlan) -> WatchTracker {
         exist,
         recursive,
     } = plan.watch;
-    let kinds = |list: &[(MixWatchKind, u32)]| {
+    let kinds = |list: &[(WatchKind, u32)]| {
         list.iter()
             .flat_map(|&(kind, count)| (0..count).map(move |_| kind))
             .collect::<Vec<_>>()
     };
-    let of_keys = kinds(&[
-        (MixWatchKind::Data, data),
-        (MixWatchKind::Persistent, persistent),
-    ]);
+    let of_keys = kinds(&[(WatchKind::Data, data), (WatchKind::Persistent, persistent)]);
     let of_neighbours = kinds(&[
-        (MixWatchKind::Child, child),
-        (MixWatchKind::Exist, exist),
-        (MixWatchKind::Recursive, recursive),
+        (WatchKind::Child, child),
+        (WatchKind::Exist, exist),
+        (WatchKind::Recursive, recursive),
     ]);
     let connections = plan.numbers.len();
     let watches_of = |index: usize| {
-        let key = |(nth, kind): (usize, &MixWatchKind)| {
+        let key = |(nth, kind): (usize, &WatchKind)| {
             let at = (index * of_keys.len() + nth) % plan.keys.len();
             let mut path = String::new();
             plan.paths.key(&mut path, plan.keys.start + at as u32);
             (*kind, at, path)
         };
-        let neighbour = |(nth, kind): (usize, &MixWatchKind)| {
+        let neighbour = |(nth, kind): (usize, &WatchKind)| {
             let at = (index + 1 + nth) % connections;
             let mut path = String::new();
-            match kind {
-                MixWatchKind::Exist => {
-                    plan.paths
-                        .own(&mut path, plan.numbers.start + at as u32, plan.population)
-                }
-                _ => plan
-                    .paths
-                    .own_dir(&mut path, plan.numbers.start + at as u32),
-            }
+            // An exists watch moves into this directory when it is set.
+            plan.paths
+                .own_dir(&mut path, plan.numbers.start + at as u32);
             (*kind, at, path)
         };
         of_keys
@@ -665,50 +667,53 @@ impl Workload for Mix {
 
     fn reply(&mut self, handle: &mut ConnectionHandle<'_, MixSent>, reply: &Reply<'_, MixSent>) {
         let result = self.check(handle, reply);
-        handle.ended(reply.context.op(), reply.timing, result);
+        handle.ended(reply.context.op(self.plan.watch_op), reply.timing, result);
     }
 
     fn opened(&mut self, handle: &mut ConnectionHandle<'_, MixSent>) {
-        for watch_request in self
+        let mut requests = self
             .tracker
-            .opened(handle.index, handle.session.is_resumed())
-        {
-            self.send_watch_request(handle, watch_request);
+            .opened(handle.index, handle.session.is_resumed());
+        requests.extend(self.tracker.unset(handle.index));
+        for request in requests {
+            self.send_watch_request(handle, request);
         }
     }
 
-    fn event(&mut self, handle: &mut ConnectionHandle<'_, MixSent>, event: &WatchEvent<'_>) {
-        match self.tracker.on_event(handle.index, &event.path) {
-            Ok((on_event, due_ns)) => {
-                // There is no due time for a change made while the connection was down.
-                if let Some(due_ns) = due_ns.filter(|due_ns| *due_ns > 0) {
-                    handle.meter.done(
-                        Op::Notify,
-                        handle.server,
-                        OpTiming {
-                            due_ns,
-                            begun_ns: due_ns,
-                        },
-                        handle.now_ns,
-                    );
-                }
-                // A closing session sends no more requests.
-                if let WatchFollowUp::SetAgain(slot) = on_event
-                    && handle.session.is_open()
-                {
-                    self.send_watch_request(handle, WatchRequest::Set(slot));
-                }
+    fn event(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, MixSent>,
+        event: &WatchEvent<'_>,
+        _zxid: i64,
+    ) {
+        let fired = match self
+            .tracker
+            .on_event(handle.index, event, handle.session.is_resumed())
+        {
+            Ok(fired) => fired,
+            Err(violation) => return handle.meter.violation(violation),
+        };
+        for Fired { change, renewal } in fired {
+            if let Some(due_ns) = change.and_then(|change| self.due_ns(change)) {
+                handle.meter.done(
+                    Op::Notify,
+                    handle.server,
+                    OpTiming::at(due_ns),
+                    handle.now_ns,
+                );
             }
-            Err(violation) => handle.meter.violation(violation),
+            // A closing session sends no more requests.
+            if let Some(request) = renewal.filter(|_| handle.session.is_open()) {
+                self.send_watch_request(handle, request);
+            }
         }
     }
 
     fn drain_checks(&mut self, handle: &mut ConnectionHandle<'_, MixSent>) -> bool {
-        let watch_request = self.tracker.drain_checks(handle.index);
-        for watch_request in &watch_request {
-            self.send_watch_request(handle, *watch_request);
+        for request in self.tracker.drain_checks(handle.index).unwrap_or_default() {
+            self.send_watch_request(handle, request);
         }
-        watch_request.is_empty()
+        *handle.running == 0
     }
 
     fn lost(&mut self, index: usize, context: MixSent) {

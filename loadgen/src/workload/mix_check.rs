@@ -2,7 +2,7 @@
 
 use super::ConnectionHandle;
 use super::mix::{CreatedNode, Mix, MixSent};
-use super::watch_tracker::{MixWatchKind, WatchRequest};
+use super::watch_tracker::WatchRequest;
 use crate::operation::Reply;
 use crate::spec::KeyDistribution;
 use crate::stats::{Violation, ViolationKind};
@@ -26,8 +26,8 @@ impl Mix {
             self.own[handle.index].in_flight -= 1;
         }
         match (sent, reply.err) {
-            (MixSent::Watch(watch_request), err) => {
-                return self.check_watch(handle, watch_request, err, reply.body);
+            (MixSent::Watch(request), _) => {
+                return self.check_watch(handle, &reply.with_context(request));
             }
             (_, Code::OK) => {}
             (
@@ -44,12 +44,7 @@ impl Mix {
             (_, code) => return Err(handle.bad_code(&format!("{sent:?}"), code)),
         }
         let mut reader = JuteReader::new(reply.body);
-        let malformed = |_: Malformed| {
-            Violation::new(
-                ViolationKind::Malformed,
-                format!("{sent:?}: malformed response"),
-            )
-        };
+        let malformed = |_: Malformed| Violation::malformed(format!("{sent:?}"));
         match sent {
             MixSent::Watch(_) => unreachable!("checked above"),
             MixSent::Get { key, floor } => {
@@ -115,7 +110,7 @@ impl Mix {
         }
     }
 
-    fn check_event_order(&self, index: usize, key: u32, stat: &Stat) -> Checked {
+    fn check_event_order(&mut self, index: usize, key: u32, stat: &Stat) -> Checked {
         self.tracker
             .shown(index, (key - self.plan.keys.start) as usize, stat.version)
     }
@@ -124,90 +119,16 @@ impl Mix {
     fn check_watch(
         &mut self,
         handle: &mut ConnectionHandle<'_, MixSent>,
-        watch_request: WatchRequest,
-        err: Code,
-        body: &[u8],
+        reply: &Reply<'_, WatchRequest>,
     ) -> Checked {
-        let mut reader = JuteReader::new(body);
-        let malformed = |_: Malformed| {
-            Violation::new(
-                ViolationKind::Malformed,
-                format!("{watch_request:?}: malformed response"),
-            )
-        };
-        let (WatchRequest::Set(slot) | WatchRequest::Read(slot)) = watch_request else {
-            return if err == Code::OK {
-                Ok(())
-            } else {
-                Err(handle.bad_code("setWatches", err))
-            };
-        };
-        let watch = self.tracker.watch(handle.index, slot);
-        let kind = watch.kind;
-        let at = watch.at;
-        let shown = match (kind, err) {
-            (MixWatchKind::Exist, Code::NO_NODE) => Some(0),
-            (MixWatchKind::Exist, Code::OK) => Some(1),
-            (_, Code::OK) => {
-                let is_persistent = matches!(
-                    (watch_request, kind),
-                    (
-                        WatchRequest::Set(_),
-                        MixWatchKind::Persistent | MixWatchKind::Recursive
-                    )
-                );
-                if is_persistent {
-                    None
-                } else {
-                    Some(
-                        self.check_watched(watch_request, kind, at, &mut reader)
-                            .map_err(malformed)??,
-                    )
-                }
-            }
-            _ => return Err(handle.bad_code(&format!("{kind:?} watch: {watch_request:?}"), err)),
-        };
-        match (watch_request, shown) {
-            (WatchRequest::Read(_), Some(shown)) => self.tracker.on_read(handle.index, slot, shown),
-            _ => {
-                let next = self.tracker.was_set(handle.index, slot, shown);
-                if let Some(next) = next {
-                    self.tracker
-                        .send_request(handle, next, MixSent::Watch(next))
-                }
-                Ok(())
-            }
+        let shown = self.tracker.on_reply(handle, reply, MixSent::Watch)?;
+        if let WatchRequest::Set(slot) | WatchRequest::Read(slot) = reply.context
+            && let Some((data, stat)) = shown
+            && let Some(offset) = self.tracker.watch(handle.index, slot).key()
+        {
+            return self.check_read(self.plan.keys.start + offset as u32, 0, data, &stat);
         }
-    }
-
-    /// Decodes a get, list or exists response for a watched node, and returns its version or
-    /// `cversion`.
-    fn check_watched(
-        &mut self,
-        watch_request: WatchRequest,
-        kind: MixWatchKind,
-        at: usize,
-        reader: &mut JuteReader<'_>,
-    ) -> Result<Result<i64, Violation>, Malformed> {
-        let mut data = None;
-        match (watch_request, kind) {
-            (WatchRequest::Set(_), MixWatchKind::Data) => {
-                data = Some(reader.buffer()?.unwrap_or(&[]))
-            }
-            (WatchRequest::Set(_), MixWatchKind::Child) => {
-                for _ in 0..reader.vector(4)?.unwrap_or(0) {
-                    reader.utf8()?;
-                }
-            }
-            _ => {}
-        }
-        let stat = Stat::decode(reader)?;
-        Ok(if kind.is_of_key() {
-            self.check_read(self.plan.keys.start + at as u32, 0, data, &stat)
-                .map(|()| i64::from(stat.version))
-        } else {
-            Ok(i64::from(stat.cversion))
-        })
+        Ok(())
     }
 
     fn check_path(&self, got: &str) -> Checked {

@@ -7,20 +7,15 @@ use crate::content::{Content, Directories, NodePaths, SizeDistribution};
 use crate::meter::{Meter, SharedRunState};
 use crate::operation::{OpTiming, Reply, Session};
 use crate::spec::{KeyDistribution, MixEntry, OperationKind, WatchCounts};
-use crate::stats::ViolationKind;
-use falconer_client::Incoming;
+use crate::stats::{Op, ViolationKind};
 use falconer_wire::code::Code;
 use falconer_wire::jute::{write_buffer, write_i32, write_string};
 use falconer_wire::record::Stat;
 use falconer_wire::response;
-use falconer_wire::zxid::Zxid;
 use std::sync::Arc;
 
 const SIZE: u32 = 40;
-const SPAN: OpTiming = OpTiming {
-    due_ns: 0,
-    begun_ns: 0,
-};
+const SPAN: OpTiming = OpTiming::at(0);
 
 /// Fixture: a mix with one session and a meter.
 struct MixFixture {
@@ -32,11 +27,8 @@ struct MixFixture {
 
 fn fixture(kind: &[OperationKind], one_server: bool) -> MixFixture {
     let operation = |&kind| MixEntry {
-        kind,
-        weight: 1,
         ops: [2, 2],
-        ephemeral: false,
-        sequential: false,
+        ..MixEntry::single(kind)
     };
     let plan = MixPlan {
         paths: NodePaths {
@@ -52,6 +44,7 @@ fn fixture(kind: &[OperationKind], one_server: bool) -> MixFixture {
         operations: kind.iter().map(operation).collect(),
         pick: KeyDistribution::Uniform,
         watch: WatchCounts::default(),
+        watch_op: Op::Watch,
         access: EncodedAcl::new(&[]).unwrap(),
         one_server,
         seed: 1,
@@ -343,33 +336,9 @@ fn a_lost_connection_allows_only_the_writes_in_flight() {
 /// Returns the minimum version that a connection's next read of key 10 accepts.
 fn floor(fixture: &mut MixFixture, index: usize) -> i32 {
     for _ in 0..100 {
-        let MixFixture {
-            mix,
-            meter,
-            running,
-            ..
-        } = &mut *fixture;
-        let mut fresh = self::fixture(&[OperationKind::Get], true).session;
-        let handle = &mut ConnectionHandle {
-            index,
-            server: 0,
-            now_ns: 0,
-            session: &mut fresh,
-            meter,
-            running,
-        };
-        mix.issue(handle, SPAN);
-        let mut reply = Vec::new();
-        let mut sent = None;
-        response::reply(&mut reply, 1, Zxid(1), Code::OK);
-        fresh
-            .receive(&reply, |_, incoming| {
-                if let Incoming::Reply(_, (context, _)) = incoming {
-                    sent = Some(context)
-                }
-            })
-            .unwrap();
-        if let Some(MixSent::Get { key: 10, floor }) = sent {
+        fixture.issue(index);
+        let sent = fixture.session.take_unanswered().last();
+        if let Some((MixSent::Get { key: 10, floor }, _)) = sent {
             return floor;
         }
     }

@@ -3,50 +3,40 @@
 //! The worker controls concurrency: it asks for each next operation and delivers every response and
 //! event. At the end, a workload returns a ledger of the server's expected state.
 
-mod described;
-mod discovery;
 mod feed;
 mod feed_check;
 mod fill;
 mod final_check;
-mod idle;
-mod idle_watchers;
-mod insert;
 mod ledger;
 mod lock;
 mod mix;
 mod mix_check;
 mod op_sender;
 mod queue;
-mod registry;
 mod replay;
 mod sequence_names;
 mod storm;
 mod table;
+mod tasks;
 mod watch_tracker;
 
-pub(crate) use described::Described;
-pub(crate) use discovery::{Discovery, DiscoveryShared};
 pub(crate) use feed::{Feed, FeedShared};
 pub(crate) use fill::Fill;
 pub(crate) use final_check::FinalCheck;
-pub(crate) use idle::Idle;
-pub(crate) use idle_watchers::IdleWatchers;
-pub(crate) use insert::Insert;
 pub(crate) use ledger::{KeyEntry, Ledger, OwnEntry};
 pub(crate) use lock::{Holders, Lock};
 pub(crate) use mix::{Mix, MixPlan};
 pub(crate) use op_sender::Filler;
 pub(crate) use queue::Queue;
-pub(crate) use registry::Registry;
 pub(crate) use replay::{Replay, ReplaySettings};
 pub(crate) use sequence_names::SequenceNames;
 pub(crate) use storm::Storm;
 pub(crate) use table::{BLOCK_BYTES, FILLED_LEAVES, TablePaths};
+pub(crate) use tasks::{Tasks, TasksShared};
 
 use crate::meter::Meter;
 use crate::operation::{OpTiming, Reply, Session};
-use crate::stats::{Comparison, Op, Violation, ViolationKind};
+use crate::stats::{Op, Violation, ViolationKind};
 use falconer_wire::code::Code;
 use falconer_wire::feed::FeedMessage;
 use falconer_wire::jute::{JuteReader, Malformed};
@@ -114,7 +104,7 @@ pub(crate) enum NextOperation {
 }
 
 /// The behaviour of one worker's connections.
-pub(crate) trait Workload: Send + 'static {
+pub(crate) trait Workload: Sized + Send + 'static {
     /// The context of a request, used to verify its response.
     type Sent: Copy + Send;
 
@@ -136,6 +126,17 @@ pub(crate) trait Workload: Send + 'static {
         true
     }
 
+    /// Called for each connection before its first operation.
+    fn start_load(&mut self, _handle: &mut ConnectionHandle<'_, Self::Sent>) {}
+
+    /// Returns the end of the pause that ends first, and its connection.
+    fn next_wake(&self) -> Option<(u64, usize)> {
+        None
+    }
+
+    /// Ends that pause.
+    fn wake(&mut self, _handle: &mut ConnectionHandle<'_, Self::Sent>) {}
+
     /// Starts the connection's next operation, which the worker counts as in flight. Returns false
     /// if there are none left.
     fn issue(&mut self, handle: &mut ConnectionHandle<'_, Self::Sent>, timing: OpTiming) -> bool;
@@ -147,8 +148,13 @@ pub(crate) trait Workload: Send + 'static {
         reply: &Reply<'_, Self::Sent>,
     );
 
-    /// Handles a watch event.
-    fn event(&mut self, handle: &mut ConnectionHandle<'_, Self::Sent>, event: &WatchEvent<'_>) {
+    /// Handles a watch event. Its zxid is positive if the server reports it.
+    fn event(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, Self::Sent>,
+        event: &WatchEvent<'_>,
+        _zxid: i64,
+    ) {
         let text = format!(
             "unexpected watch event for {}: no watch was set",
             event.path
@@ -179,17 +185,13 @@ pub(crate) trait Workload: Send + 'static {
         true
     }
 
-    /// Called after all sessions have closed, to add what only the end of a replay shows.
-    fn finish_comparison(&mut self, _comparison: &mut Comparison) {}
-
-    /// Returns a violation if the run ends before the checks of [`Workload::drain_checks`] are
-    /// complete.
-    fn unfinished(&self) -> Option<Violation> {
-        None
-    }
+    /// Called after all sessions have closed, to record what only the end shows.
+    fn finish(&mut self, _meter: &mut Meter) {}
 
     /// Returns the server's expected state after all sessions have closed.
-    fn ledger(self) -> Ledger;
+    fn ledger(self) -> Ledger {
+        Ledger::default()
+    }
 }
 
 /// Returns the sequence numbers in a child list: the digits after the last `-` of each name.

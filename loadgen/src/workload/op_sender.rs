@@ -1,12 +1,12 @@
-//! Sends operations on arbitrary paths as requests, and makes their data. Replays and described
-//! workloads share this.
+//! Sends operations on arbitrary paths as requests, and makes their data. Replays and tasks
+//! share this.
 
 use super::ConnectionHandle;
 use crate::acl::default_acl;
 use crate::content::XorShiftRng;
 use crate::operation::{OpTiming, Reply};
 use crate::results::op_results;
-use crate::stats::{Op, Violation, ViolationKind};
+use crate::stats::{Op, Violation};
 use crate::trace::{Extension, Form, OpKind, TraceOp};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
@@ -30,13 +30,21 @@ impl Filler {
         Filler((0..bytes_max + STARTS).map(|_| rng.draw() as u8).collect())
     }
 
-    /// Trailing digits do not count, because a sequential node is written before its name is known.
     pub(crate) fn data(&self, path: &str, size: usize) -> &[u8] {
+        self.labelled(path, size, 0)
+    }
+
+    /// Trailing digits do not count, because a sequential node is written before its name is known.
+    /// A label tells such nodes apart.
+    pub(crate) fn labelled(&self, path: &str, size: usize, label: u32) -> &[u8] {
+        if size == 0 {
+            return &[];
+        }
         let start = path
             .trim_end_matches(|c: char| c.is_ascii_digit())
             .bytes()
             .map(usize::from)
-            .sum::<usize>()
+            .fold(label as usize, |sum, byte| sum + byte)
             % STARTS;
         &self.0[start..self.0.len().min(start + size)]
     }
@@ -61,9 +69,9 @@ impl OpSender {
     }
 
     /// `write_path` appends the path on the server of an operation.
-    pub(super) fn send(
+    pub(super) fn send<S: From<SentOps>>(
         &mut self,
-        handle: &mut ConnectionHandle<'_, SentOps>,
+        handle: &mut ConnectionHandle<'_, S>,
         (form, ops): (Form, &[TraceOp]),
         (number, timing): (u32, OpTiming),
         write_path: impl Fn(&TraceOp, &mut String),
@@ -74,7 +82,7 @@ impl OpSender {
             write_path(op, &mut self.path);
             let request = request(op, &self.path, &self.filler);
             if form == Form::Single {
-                return handle.send(&request, (request.opcode(), number), timing);
+                return handle.send(&request, (request.opcode(), number).into(), timing);
             }
             multi_header(&mut self.multi, request.opcode(), false, -1);
             request.encode(&mut self.multi);
@@ -87,7 +95,7 @@ impl OpSender {
         } else {
             Request::MultiRead(ops)
         };
-        handle.send(&request, (request.opcode(), number), timing);
+        handle.send(&request, (request.opcode(), number).into(), timing);
     }
 }
 
@@ -98,18 +106,21 @@ fn request<'a>(op: &TraceOp, path: &'a str, filler: &'a Filler) -> Request<'a> {
     }
 }
 
-fn create_record<'a>(op: &TraceOp, path: Cow<'a, str>, filler: &'a Filler) -> CreateRequest<'a> {
-    let mode = match (op.ephemeral, op.sequential) {
+pub(super) fn create_mode(ephemeral: bool, sequential: bool) -> CreateMode {
+    match (ephemeral, sequential) {
         (false, false) => CreateMode::Persistent,
         (true, false) => CreateMode::Ephemeral,
         (false, true) => CreateMode::PersistentSequential,
         (true, true) => CreateMode::EphemeralSequential,
-    };
+    }
+}
+
+fn create_record<'a>(op: &TraceOp, path: Cow<'a, str>, filler: &'a Filler) -> CreateRequest<'a> {
     CreateRequest {
         path,
-        data: Some(filler.data(&op.path, op.size as usize)),
+        data: Some(filler.labelled(&op.path, op.size as usize, op.label)),
         acl: default_acl(),
-        mode,
+        mode: create_mode(op.ephemeral, op.sequential),
     }
 }
 
@@ -184,7 +195,7 @@ fn standard_request<'a>(op: &TraceOp, path: &'a str, filler: &'a Filler) -> Requ
         OpKind::Delete => Request::Delete { path, version },
         OpKind::Set => Request::SetData {
             path,
-            data: Some(filler.data(&op.path, op.size as usize)),
+            data: Some(filler.labelled(&op.path, op.size as usize, op.label)),
             version,
         },
         OpKind::Check => Request::Check { path, version },
@@ -219,12 +230,7 @@ pub(super) fn results<'a>(
     reply: &Reply<'a, SentOps>,
     ops: &[TraceOp],
 ) -> Result<Vec<(Code, Response<'a>)>, Violation> {
-    let malformed = |_| {
-        Violation::new(
-            ViolationKind::Malformed,
-            format!("malformed response for {}", ops[0].path),
-        )
-    };
+    let malformed = |_| Violation::malformed(&ops[0].path);
     op_results(reply.context.0, ops.len(), reply.err, reply.body).map_err(malformed)
 }
 

@@ -8,7 +8,7 @@ use super::{ConnectionHandle, Ledger, Workload, sequence_numbers};
 use crate::acl::default_acl;
 use crate::content::{Content, NodePaths, SizeDistribution, XorShiftRng};
 use crate::operation::{OpTiming, Reply};
-use crate::stats::{Op, Violation, ViolationKind};
+use crate::stats::{Op, Violation};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::request::{CreateRequest, Request};
@@ -114,8 +114,7 @@ impl Queue {
                 handle.done(Op::Enqueue, reply.timing);
             }
             (QueueStep::List, Code::OK) => {
-                let malformed =
-                    |_| Violation::new(ViolationKind::Malformed, "queue: malformed child list");
+                let malformed = |_| Violation::malformed("queue: list");
                 let mut items = sequence_numbers(reply.body).map_err(malformed)?;
                 self.seen_length[handle.index] = items.len();
                 if items.is_empty() {

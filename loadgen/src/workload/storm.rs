@@ -1,7 +1,7 @@
 //! Session churn. Each operation closes a session; the worker then opens a new one and times its
 //! handshake.
 
-use super::{ConnectionHandle, Ledger, Workload};
+use super::{ConnectionHandle, Workload};
 use crate::operation::{OpTiming, Reply};
 
 /// A workload that only opens and closes sessions.
@@ -18,8 +18,4 @@ impl Workload for Storm {
     }
 
     fn reply(&mut self, _port: &mut ConnectionHandle<'_, ()>, _reply: &Reply<'_, ()>) {}
-
-    fn ledger(self) -> Ledger {
-        Ledger::default()
-    }
 }

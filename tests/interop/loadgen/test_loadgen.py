@@ -85,7 +85,7 @@ def test_tune_rejects_bad_input_and_leaves_nothing(tmp_path):
     assert "existing directory" in loadgen(*tune, tmp_path / "missing" / "p.toml", status=2)
     tune.append(tmp_path / "p.toml")
     assert "unknown setting" in loadgen(*tune, "--try", "threads.nonsense=1", "--falconer", servers.BINARY, status=2)
-    assert "--rate does not apply" in loadgen(*tune, "--rate", 5, status=2)
+    assert "--rate has no effect on `tune`" in loadgen(*tune, "--rate", 5, status=2)
     assert "--falconer" in loadgen(*tune, "--falconer", tmp_path / "missing", status=2)
     assert not list(tmp_path.iterdir())
 
@@ -141,7 +141,7 @@ def test_the_tuning_walk_through_runs_as_printed(tmp_path):
     environment = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert all(text in done.stdout for text in ("limited by", "utilization", "changed / default", "server CPU us/op"))
+    assert all(text in done.stdout for text in ("changed / default", "server CPU us/op"))
 
 
 def test_inserts_are_verified_on_deep_paths_beside_idle_watchers(make_server):

@@ -11,7 +11,7 @@ from faulty_proxy import faulty
 from loadgen_runs import LOADGEN, loadgen, report
 from recordings import TRACES
 
-pytestmark = pytest.mark.falconer_only("the load generator is under test")
+pytestmark = [pytest.mark.falconer_only("the load generator is under test"), pytest.mark.own_server]
 WORKLOADS = {file.stem: tomllib.loads(file.read_text()) for file in sorted((servers.ROOT / "loadgen/workloads").glob("*.toml"))}
 # No server answers so few clients at this rate, so the warm-up ends with a backlog that outlasts the run.
 OVERLOAD = ["--rate", "500k", "-w", "100ms", "-d", "200ms"]
@@ -21,11 +21,6 @@ MODES = {
     "open": ["--rate", 300, "-w", 0, "-d", "200ms"],
     "overloaded": OVERLOAD,
 }
-
-
-@pytest.fixture
-def server(make_server):
-    return make_server({"4lw.commands.whitelist": "*"}).start()
 
 
 def requests_and_sessions(server):

@@ -159,8 +159,8 @@ def test_the_described_workload_of_the_reference_runs_and_errors_count_unless_al
     section = (servers.ROOT / "docs/reference/loadgen.md").read_text().split("### Trees and tasks")[1]
     workload = tmp_path / "mine.toml"
     workload.write_text(textwrap.dedent(re.search(r"^    .*\n(?:    .*\n|\n)+", section, re.MULTILINE)[0]))
-    run = report(server, workload, "-w", 0, "--ops", 1000, "-t", 2)
-    assert set(run["operations"]) == {"get", "create", "multi"} and run["events"] > 0
+    run = report(server, workload, "-w", 0, "-d", 1, "-t", 2)
+    assert set(run["operations"]) >= {"get", "set", "notify"} and run["tasks"]["commit"]["ops"] > 0
     for allow, status in (("", 1), (', allow = ["NoNode"]', 0)):
         workload.write_text(f'[[task]]\nsteps = [{{ do = "get", path = "/missing"{allow} }}]')
         text = loadgen(workload, "-c", 1, "-w", 0, "--ops", 5, "--server", server.hosts, status=status)

@@ -12,10 +12,11 @@ mod lane;
 mod watches;
 
 use super::op_sender::{Filler, OpSender, SentOps, op_type, results};
-use super::{ConnectionHandle, Ledger, NextOperation, Workload};
+use super::{ConnectionHandle, NextOperation, Workload};
+use crate::meter::Meter;
 use crate::operation::{OpTiming, Reply};
 use crate::pace::Pace;
-use crate::stats::{Comparison, Violation, ViolationKind};
+use crate::stats::{Violation, ViolationKind};
 use crate::trace::{Form, KeeperFeatures, SEQUENCE_DIGITS, TraceFile, TraceRequest};
 use copy::TraceCopy;
 use difference::difference;
@@ -414,7 +415,12 @@ impl Workload for Replay {
         self.complete(handle, &request);
     }
 
-    fn event(&mut self, handle: &mut ConnectionHandle<'_, SentOps>, event: &WatchEvent<'_>) {
+    fn event(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, SentOps>,
+        event: &WatchEvent<'_>,
+        _zxid: i64,
+    ) {
         let key = EventKey::new(event.kind, &event.path);
         let events = &mut self.lanes[handle.index].events;
         // The sessions that close at the end delete their ephemeral nodes, which the trace lacks.
@@ -429,22 +435,16 @@ impl Workload for Replay {
         true
     }
 
-    fn finish_comparison(&mut self, comparison: &mut Comparison) {
+    fn finish(&mut self, meter: &mut Meter) {
         // After an interrupt, a watcher may have closed before a write in flight took effect.
         if self.drained_cleanly == Some(true) {
             for lane in &mut self.lanes {
-                lane.events.settle(self.open == 0, comparison);
+                lane.events
+                    .settle(self.open == 0, &mut meter.tally.comparison);
             }
         }
-    }
-
-    fn unfinished(&self) -> Option<Violation> {
-        self.read_error
-            .as_ref()
-            .map(|error| Violation::new(ViolationKind::Recording, error))
-    }
-
-    fn ledger(self) -> Ledger {
-        Ledger::default()
+        if let Some(error) = &self.read_error {
+            meter.violation(Violation::new(ViolationKind::Recording, error));
+        }
     }
 }
