@@ -18,6 +18,8 @@ const HALVINGS: usize = 4;
 /// Retries of a run in which the generator was the bottleneck. Such a run does not measure the
 /// server.
 const INVALID_MAX: usize = 2;
+/// A run of this many operations shows which kinds a workload has.
+const TELLING_OPS: u64 = 100;
 
 /// Runs the search. Returns the report of the highest sustained rate, with the whole load-latency
 /// curve.
@@ -45,10 +47,15 @@ pub(crate) fn find_max_above(
         let (report, why) = match test_rate(rate, gates, &mut run) {
             // Keep the best result found before the interrupt.
             Err(error) if error.is_interruption() && best.is_some() => break,
+            Err(error @ PlanError::OutOfBudget) => {
+                let (_, report) = best.as_mut().ok_or(PlanError::OutOfBudget)?;
+                report.ended_early = Some(format!("{error}, so a higher rate may hold"));
+                break;
+            }
             decided => decided?,
         };
         let interrupted = report.ended_early.is_some();
-        curve.push(CurvePoint::of(rate, why.clone(), &report));
+        curve.push(curve_point(rate, &why, gates, &report));
         if why.is_empty() {
             best = Some((rate, report))
         } else {
@@ -69,16 +76,35 @@ pub(crate) fn find_max_above(
     }
     curve.sort_by(|a, b| a.offered_per_s.total_cmp(&b.offered_per_s));
     match best {
-        Some((_, report)) => Ok(Report {
-            curve,
-            curve_limits: gates.times(),
-            curve_bottleneck,
-            ..report
-        }),
+        Some((_, report)) => {
+            let limits = gates.latencies(&report).into_iter();
+            Ok(Report {
+                curve,
+                curve_limits: limits.map(|(text, us, _)| (text, us)).collect(),
+                curve_bottleneck,
+                ..report
+            })
+        }
         None => {
             let (rate, why) = failed_at.unwrap_or_default();
             Err(PlanError::NoRate { rate, why })
         }
+    }
+}
+
+fn curve_point(offered_per_s: f64, why: &str, gates: &Gates, report: &Report) -> CurvePoint {
+    let all = report.all.clone().unwrap_or_default();
+    let conditions = gates.latencies(report).into_iter();
+    CurvePoint {
+        offered_per_s,
+        ops_per_s: report.ops_per_s,
+        p50_us: all.p50_us,
+        p99_us: all.p99_us,
+        p999_us: all.p999_us,
+        conditions_us: conditions
+            .filter_map(|(text, _, us)| Some((text, us?)))
+            .collect(),
+        why: why.into(),
     }
 }
 
@@ -102,6 +128,13 @@ fn test_rate(
     let mut failed = 0;
     loop {
         let report = run_until_valid(rate, gates, run)?;
+        // A lower rate would measure even less, so the search could only fail after many runs.
+        if let Some(why) = gates
+            .unmeasured(&report)
+            .filter(|_| report.ops >= TELLING_OPS)
+        {
+            return Err(PlanError::Refused(why));
+        }
         let why = failure_reasons(rate, gates, &report);
         *if why.is_empty() {
             &mut held
@@ -159,22 +192,20 @@ fn failure_reasons(rate: f64, gates: &Gates, report: &Report) -> String {
 mod tests {
     use super::*;
     use crate::coordinator::RunError;
-    use crate::report::LatencySummary;
+    use crate::stats::Op;
 
     /// Models a server with a capacity of 10,000 ops/s, whose latency grows as the load approaches
     /// it.
     fn server(rate: f64) -> Report {
-        let ops_per_s = rate.min(10_000.0);
-        let p99_us = 500.0 / (1.0 - (rate / 10_000.0).min(0.999));
-        let all = LatencySummary {
-            p99_us,
-            ..LatencySummary::default()
-        };
+        stalling_server(rate, 0.0)
+    }
+
+    fn stalling_server(rate: f64, stall_us: f64) -> Report {
+        let p99_us = stall_us + 500.0 / (1.0 - (rate / 10_000.0).min(0.999));
         Report {
-            ops_per_s,
-            all: Some(all),
+            ops_per_s: rate.min(10_000.0),
             unsent: u64::from(rate > 10_000.0),
-            ..Report::default()
+            ..Report::with_latencies(&[(Op::Get, 1, p99_us)])
         }
     }
 
@@ -223,9 +254,7 @@ mod tests {
             runs += 1;
             // At most one stall in any three runs.
             let stall = if runs % 3 == 1 { 100_000.0 } else { 0.0 };
-            let mut report = server(rate);
-            report.all.as_mut().unwrap().p99_us += stall;
-            Ok(report)
+            Ok(stalling_server(rate, stall))
         });
         assert!((6900.0..7500.0).contains(&report.unwrap().ops_per_s));
     }
@@ -236,14 +265,11 @@ mod tests {
         let mut runs = 0;
         let report = find_max(FIRST_RATE, &gates, |rate| {
             runs += 1;
-            let mut report = server(rate);
-            if runs % 3 != 0 {
-                report
-                    .generator
-                    .invalid
-                    .push("a thread ran out of time".into());
-                report.all.as_mut().unwrap().p99_us += 5000.0;
+            if runs % 3 == 0 {
+                return Ok(server(rate));
             }
+            let mut report = stalling_server(rate, 5000.0);
+            report.generator.invalid.push("it ran out of time".into());
             Ok(report)
         });
         assert!((6900.0..7500.0).contains(&report.unwrap().ops_per_s));

@@ -39,36 +39,26 @@ pub(crate) enum Op {
     Connect,
     /// Like `Connect`, for a resumed session.
     Reattach,
+    /// An operation that was due but never sent. The time that it waited is a lower bound on its
+    /// latency.
+    Unsent,
 }
 
 impl Op {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Op::Get => "get",
-            Op::Exists => "exists",
-            Op::List => "list",
-            Op::MultiRead => "multi-read",
-            Op::Sync => "sync",
-            Op::Set => "set",
-            Op::Create => "create",
-            Op::Delete => "delete",
-            Op::Multi => "multi",
-            Op::Acquire => "acquire",
-            Op::Release => "release",
-            Op::Enqueue => "enqueue",
-            Op::Dequeue => "dequeue",
-            Op::Watch => "watch",
-            Op::Notify => "notify",
-            Op::Connect => "connect",
-            Op::Reattach => "reattach",
-        }
-    }
-
     pub(crate) fn is_read(self) -> bool {
         matches!(
             self,
             Op::Get | Op::Exists | Op::List | Op::MultiRead | Op::Sync | Op::Watch
         )
+    }
+
+    pub(crate) fn is_write(self) -> bool {
+        self.is_throughput() && !self.is_read() && self != Op::Reattach
+    }
+
+    /// Returns whether the generator sent the operation, and the server answered it.
+    pub(crate) fn is_throughput(self) -> bool {
+        !matches!(self, Op::Notify | Op::Unsent)
     }
 }
 
@@ -132,6 +122,13 @@ impl Violation {
             kind,
             text: text.into(),
         }
+    }
+
+    pub(crate) fn malformed(request: impl std::fmt::Display) -> Violation {
+        Violation::new(
+            ViolationKind::Malformed,
+            format!("{request}: malformed response"),
+        )
     }
 }
 
@@ -258,12 +255,12 @@ impl ThreadTime {
 #[derive(Clone)]
 pub(crate) struct Tally {
     pub ops: BTreeMap<Op, OpLatencies>,
+    /// Response times of whole tasks, by name.
+    pub tasks: BTreeMap<String, Latencies>,
     /// Response times, indexed by server.
     pub servers: Vec<Latencies>,
     /// Delay between an operation being due and the generator noticing, in nanoseconds.
     pub lag: Latencies,
-    /// Operations that were due but never sent. The histograms include their waiting time.
-    pub unsent: u64,
     /// Requests that were lost with their connection.
     pub unanswered: u64,
     /// Counts of the unexpected error codes.
@@ -289,9 +286,9 @@ impl Tally {
     pub(crate) fn new(servers: usize) -> Tally {
         Tally {
             ops: BTreeMap::new(),
+            tasks: BTreeMap::new(),
             servers: vec![latencies(); servers],
             lag: latencies(),
-            unsent: 0,
             unanswered: 0,
             codes: BTreeMap::new(),
             misses: BTreeMap::new(),
@@ -308,7 +305,7 @@ impl Tally {
         }
     }
 
-    /// Returns the number of operations measured.
+    /// Returns the number of measured operations that the server answered.
     pub(crate) fn count(&self) -> u64 {
         self.recorded
     }
@@ -325,13 +322,19 @@ impl Tally {
         response_ns: u64,
         service_ns: Option<u64>,
     ) {
-        self.recorded += 1;
         let times = self.ops.entry(op).or_default();
         times.response.saturating_record(response_ns);
         if let Some(service_ns) = service_ns {
             times.service.saturating_record(service_ns);
         }
-        self.servers[server].saturating_record(response_ns);
+        if op.is_throughput() {
+            self.recorded += 1;
+            self.servers[server].saturating_record(response_ns);
+        }
+    }
+
+    pub(crate) fn task(&mut self, name: &str) -> &mut Latencies {
+        self.tasks.entry(name.into()).or_insert_with(latencies)
     }
 
     pub(crate) fn violation(&mut self, violation: Violation) {
@@ -346,6 +349,9 @@ impl Tally {
         for (op, times) in &other.ops {
             self.ops.entry(*op).or_default().add(times);
         }
+        for (name, theirs) in &other.tasks {
+            self.task(name).add(theirs).expect("same bounds");
+        }
         for (own, theirs) in self.servers.iter_mut().zip(&other.servers) {
             own.add(theirs).expect("same bounds");
         }
@@ -355,7 +361,6 @@ impl Tally {
         self.recorded_latencies
             .add(&other.recorded_latencies)
             .expect("same bounds");
-        self.unsent += other.unsent;
         self.unanswered += other.unanswered;
         self.disconnects += other.disconnects;
         self.expiries += other.expiries;

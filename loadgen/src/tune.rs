@@ -7,7 +7,7 @@
 //! baseline is the default or the user's profile, and a candidate holds only its changes to that.
 
 use crate::args::TuneArgs;
-use crate::arrivals::{RateStep, Schedule};
+use crate::arrivals::Schedule;
 use crate::knee;
 use crate::knob::{Knob, Settings};
 use crate::local::{LocalBench, bench_load, profile_text};
@@ -342,7 +342,7 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
     }
     let run_time = started.elapsed();
     let minutes = |runs: u32| {
-        let time = (run_time * runs).min(options.budget.unwrap_or(Duration::MAX));
+        let time = (run_time * runs).min(load.budget.unwrap_or(Duration::MAX));
         time.as_secs().div_ceil(60)
     };
     let search_runs = 2 * RUNS_PER_RATING + candidates * RUNS_PER_REJECTION;
@@ -356,8 +356,7 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
     let rating_time = OnceCell::new();
     let has_time = |more: u32| {
         let rating_time = *rating_time.get_or_init(|| started.elapsed());
-        options
-            .budget
+        load.budget
             .is_none_or(|budget| started.elapsed() + rating_time * more <= budget)
     };
     let rate_min = match &workload.1.trace {
@@ -386,10 +385,7 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
                     why: String::new(),
                 });
             }
-            let schedule = Schedule {
-                steps: vec![RateStep { rate, length: None }],
-                arrivals: load.arrivals,
-            };
+            let schedule = Schedule::steady(rate, load.arrivals);
             let report = bench.run(&server, &workload, load, Some(schedule))?;
             runs += 1;
             last_doubt = report.doubt();

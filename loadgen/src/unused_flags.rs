@@ -1,6 +1,8 @@
-//! Finds the flags that a command accepts but cannot use. Earlier releases accepted them, so they
-//! cause a warning and not an error.
+//! Finds the flags that a command parses but cannot use. Each is an error, because the run would
+//! not be the one that the user has asked for.
 
+use crate::group::own_rate;
+use crate::spec::WorkloadSpec;
 use crate::trace::TraceFile;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
@@ -55,7 +57,19 @@ pub(crate) const NOT_FOR_TRACES: &[&str] = &[
     "seed",
     "skip_final_check",
 ];
-const RULES: [Rule; 16] = [
+/// The flags whose values `tune` and `scale` choose themselves, or have no use for.
+pub(crate) const NOT_FOR_RATINGS: &[&str] = &[
+    "ops",
+    "rate",
+    "at",
+    "find_max",
+    "repeat",
+    "keep",
+    "speed",
+    "server_pids",
+    "disk",
+];
+const RULES: &[Rule] = &[
     Rule {
         commands: &["", "replay", "compare"],
         flags: &["duration"],
@@ -88,7 +102,7 @@ const RULES: [Rule; 16] = [
     },
     Rule {
         commands: &["tune", "scale"],
-        flags: &["server_pids", "disk"],
+        flags: NOT_FOR_RATINGS,
         condition: Condition::Always,
     },
     Rule {
@@ -98,18 +112,18 @@ const RULES: [Rule; 16] = [
     },
     Rule {
         commands: &["", "replay", "compare"],
-        flags: &["spin"],
+        flags: &["spin", "arrivals"],
         condition: Condition::Unpaced,
-    },
-    Rule {
-        commands: &["", "compare"],
-        flags: &["arrivals"],
-        condition: Condition::Without(&["rate", "find_max"]),
     },
     Rule {
         commands: &["", "replay", "compare"],
         flags: &["duration"],
         condition: Condition::With("ops"),
+    },
+    Rule {
+        commands: &["", "replay", "compare"],
+        flags: &["budget"],
+        condition: Condition::Without(&["find_max"]),
     },
     Rule {
         commands: REPORTING,
@@ -128,7 +142,7 @@ const RULES: [Rule; 16] = [
     },
     Rule {
         commands: &["scale"],
-        flags: &["arrivals", "spin"],
+        flags: &["arrivals", "spin", "budget"],
         condition: Condition::Always,
     },
     Rule {
@@ -145,9 +159,9 @@ const RULES: [Rule; 16] = [
     },
 ];
 
-/// Returns a warning for each flag without an effect. `matches` is the result of parsing with
+/// Returns a message for each flag without an effect. `matches` is the result of parsing with
 /// `program`.
-pub(crate) fn warnings(program: &clap::Command, matches: &ArgMatches) -> Vec<String> {
+pub(crate) fn unused(program: &clap::Command, matches: &ArgMatches) -> Vec<String> {
     let (name, matches) = matches.subcommand().unwrap_or(("", matches));
     let command = program.find_subcommand(name).unwrap_or(program);
     let is_given = |id: &&str| matches.value_source(id) == Some(ValueSource::CommandLine);
@@ -167,7 +181,16 @@ pub(crate) fn warnings(program: &clap::Command, matches: &ArgMatches) -> Vec<Str
         .map(|word| TraceFile::is_compressed(word.as_ref()))
         .collect();
     let has_trace = name == "replay" || traces.contains(&true);
-    let mut warnings = Vec::new();
+    let has_own_rate = |word: &std::ffi::OsStr| {
+        WorkloadSpec::find(&word.to_string_lossy())
+            .is_ok_and(|(_, spec)| own_rate(&spec.group).is_some())
+    };
+    let is_paced = || {
+        has_trace
+            || ["rate", "find_max"].iter().any(is_given)
+            || words("workload").any(has_own_rate)
+    };
+    let mut messages = Vec::new();
     for rule in RULES.iter().filter(|rule| rule.commands.contains(&name)) {
         let reason = match &rule.condition {
             Condition::Always => format!("on `{name}`"),
@@ -183,15 +206,13 @@ pub(crate) fn warnings(program: &clap::Command, matches: &ArgMatches) -> Vec<Str
                 format!("on a trace with {}", flag(id))
             }
             Condition::Trace(false) if !has_trace => "without a trace".into(),
-            Condition::Unpaced if !has_trace && !["rate", "find_max"].iter().any(is_given) => {
-                "without --rate or --find-max".into()
-            }
+            Condition::Unpaced if !is_paced() => "without --rate or --find-max".into(),
             Condition::Unpaced if words("speed").any(|speed| speed == "max") => {
                 "with --speed max".into()
             }
             _ => continue,
         };
-        warnings.extend(
+        messages.extend(
             rule.flags
                 .iter()
                 .copied()
@@ -199,7 +220,7 @@ pub(crate) fn warnings(program: &clap::Command, matches: &ArgMatches) -> Vec<Str
                 .map(|id| format!("{} has no effect {reason}", flag(&id))),
         );
     }
-    warnings
+    messages
 }
 
 #[cfg(test)]
@@ -226,6 +247,7 @@ mod tests {
                 "--arrivals has no effect on `scale`",
             ),
             ("tune --goal p99<1s --spin", ""),
+            ("fleet --arrivals constant", ""),
             ("merge a b -q --json", "--quiet has no effect with --json"),
             (
                 "fill --tolerance 5",
@@ -266,10 +288,7 @@ mod tests {
                 .split(' ')
                 .map(|word| if word == "TRACE" { trace } else { word });
             let matches = Arguments::command().get_matches_from(["x"].into_iter().chain(words));
-            assert_eq!(
-                warnings(&Arguments::command(), &matches).join("; "),
-                expected
-            );
+            assert_eq!(unused(&Arguments::command(), &matches).join("; "), expected);
         }
     }
 }

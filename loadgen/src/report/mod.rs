@@ -6,6 +6,7 @@
 mod bottleneck;
 pub(crate) mod chart;
 pub(crate) mod compare;
+mod curve;
 mod doubt;
 mod files;
 mod header;
@@ -17,6 +18,7 @@ mod server_load;
 mod text;
 
 pub(crate) use bottleneck::{Bottleneck, Limit};
+pub(crate) use curve::CurvePoint;
 pub(crate) use doubt::{Doubt, DoubtCounts, qualified};
 pub(crate) use files::{csv, curve_rows, hgrm, md};
 pub(crate) use header::{DiskProbe, JVM_WARM_UP, RunEnvironment};
@@ -126,36 +128,6 @@ pub(crate) struct RunSpread {
     pub p99_us_max: f64,
 }
 
-/// The result of one rate tested by `--find-max`.
-#[derive(Clone, Serialize, Deserialize, Debug, Default)]
-#[serde(default)]
-pub(crate) struct CurvePoint {
-    pub offered_per_s: f64,
-    pub ops_per_s: f64,
-    pub p50_us: f64,
-    pub p99_us: f64,
-    pub p999_us: f64,
-    /// The reason this rate failed; empty if it was sustained and met the conditions.
-    pub why: String,
-}
-
-impl CurvePoint {
-    pub(crate) fn of(offered_per_s: f64, why: String, report: &Report) -> CurvePoint {
-        let all = report.all.clone().unwrap_or_default();
-        let p50_us = all.p50_us;
-        let p99_us = all.p99_us;
-        let p999_us = all.p999_us;
-        CurvePoint {
-            offered_per_s,
-            ops_per_s: report.ops_per_s,
-            p50_us,
-            p99_us,
-            p999_us,
-            why,
-        }
-    }
-}
-
 /// The results of one run. Optional fields are empty if they do not apply or no server process was
 /// given.
 #[derive(Clone, Serialize, Deserialize, Debug, Default)]
@@ -164,6 +136,7 @@ pub(crate) struct Report {
     pub scenario: String,
     pub title: String,
     pub header: RunEnvironment,
+    /// Operations that the server answered.
     pub ops: u64,
     pub seconds: f64,
     pub ops_per_s: f64,
@@ -197,7 +170,15 @@ pub(crate) struct Report {
     pub read: Option<LatencySummary>,
     pub write: Option<LatencySummary>,
     pub operations: BTreeMap<String, OpReport>,
+    /// The named tasks, each from its due time to its last response, without its pauses.
+    pub tasks: BTreeMap<String, LatencySummary>,
+    /// The offered rate is nominal, because tasks may end early.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_tasks: bool,
     pub servers: BTreeMap<String, LatencySummary>,
+    /// Response times by the names that a condition can use. A saved report lacks them.
+    #[serde(skip)]
+    pub histograms: BTreeMap<String, Latencies>,
     /// Operations in the slowest full second, and the number of full seconds below half the mean.
     pub worst_second_ops: Option<u64>,
     pub slow_seconds: u32,
@@ -309,14 +290,10 @@ impl Report {
     ) -> Report {
         let tally = &measured.tally;
         let seconds = measured.elapsed.as_secs_f64();
-        // In an open loop, throughput counts operations completed within the phase, while latency
-        // covers those due within it.
-        let in_rows: u64 = tally.ticks.iter().map(|&ops| u64::from(ops)).sum();
-        let ops = if tally.ops.values().all(|times| times.service.is_empty()) {
-            tally.count()
-        } else {
-            in_rows
-        };
+        // An open loop also completes operations of the warm-up within the phase, and some of its
+        // own after it. At a steady rate the two cancel out, and neither may raise the rate.
+        let completed: u64 = tally.ticks.iter().map(|&ops| u64::from(ops)).sum();
+        let ops = completed.min(tally.count());
         let per_op = |cpu_ns: u64| (ops > 0).then(|| cpu_ns as f64 / 1000.0 / ops as f64);
         let mut report = Report {
             scenario: scenario.into(),
@@ -328,7 +305,6 @@ impl Report {
             } else {
                 0.0
             },
-            unsent: tally.unsent,
             errors: tally.wrong(),
             misses: tally
                 .misses
@@ -403,15 +379,33 @@ impl Report {
     /// Summarises the histograms. `servers` names those of `tally.servers`.
     fn set_latencies(&mut self, tally: &Tally, servers: &[String]) {
         let all = tally.times(|_| true);
+        let read = tally.times(Op::is_read).response;
+        let write = tally.times(Op::is_write).response;
         self.all = LatencySummary::of(&all.response);
         self.service = LatencySummary::of(&all.service);
-        self.read = LatencySummary::of(&tally.times(Op::is_read).response);
-        self.write = LatencySummary::of(&tally.times(|op| !op.is_read()).response);
-        self.operations = tally
-            .ops
-            .iter()
-            .filter_map(|(op, times)| Some((op.name().to_string(), op_report(times)?)))
+        self.read = LatencySummary::of(&read);
+        self.write = LatencySummary::of(&write);
+        let operations = tally.ops.iter();
+        self.operations = operations
+            .clone()
+            .filter_map(|(op, times)| Some((kebab(op), op_report(times)?)))
             .collect();
+        let tasks = tally.tasks.iter();
+        self.tasks = tasks
+            .filter_map(|(name, all)| Some((name.clone(), LatencySummary::of(all)?)))
+            .collect();
+        self.histograms = tally.tasks.clone();
+        self.histograms
+            .extend(operations.map(|(op, times)| (kebab(op), times.response.clone())));
+        let sums = [
+            ("all", all.response.clone()),
+            ("read", read),
+            ("write", write),
+        ];
+        self.histograms
+            .extend(sums.map(|(name, sum)| (name.into(), sum)));
+        self.histograms.retain(|_, histogram| !histogram.is_empty());
+        self.unsent = self.count_of(Op::Unsent);
         self.spectrum = spectrum(&all.response);
         self.service_spectrum = spectrum(&all.service);
         self.bars = bars(&all.response);
@@ -419,6 +413,50 @@ impl Report {
         self.servers = by_server
             .filter_map(|(name, latencies)| Some((name.clone(), LatencySummary::of(latencies)?)))
             .collect();
+    }
+
+    /// Returns a quantile of the response times with this name.
+    pub(crate) fn latency_us(&self, name: &str, quantile: f64) -> Option<f64> {
+        let mut histogram = self.histograms.get(name)?.clone();
+        let answered_ns = histogram.value_at_quantile(quantile);
+        // An unsent operation might have been of this kind. It would have taken longer than it has
+        // waited, so it must not lower the result.
+        if let Some(unsent) = self
+            .histograms
+            .get(&kebab(&Op::Unsent))
+            .filter(|_| name != "all")
+        {
+            histogram.add(unsent).expect("same bounds");
+        }
+        Some(answered_ns.max(histogram.value_at_quantile(quantile)) as f64 / 1000.0)
+    }
+
+    /// Returns a report with, for each entry, that many operations of that many microseconds.
+    #[cfg(test)]
+    pub(crate) fn with_latencies(operations: &[(Op, u64, f64)]) -> Report {
+        let mut tally = Tally::new(0);
+        for (op, count, us) in operations {
+            let times = tally.ops.entry(*op).or_default();
+            times
+                .response
+                .saturating_record_n((us * 1000.0) as u64, *count);
+        }
+        let mut report = Report::default();
+        report.set_latencies(&tally, &[]);
+        report
+    }
+
+    /// Returns the response times of each operation type, and then of each named task.
+    fn named_latencies(&self) -> impl Iterator<Item = (&String, &LatencySummary)> {
+        let operations = self.operations.iter();
+        operations
+            .map(|(name, op)| (name, &op.response))
+            .chain(&self.tasks)
+    }
+
+    fn count_of(&self, op: Op) -> u64 {
+        let times = self.operations.get(&kebab(&op));
+        times.map_or(0, |times| times.response.ops)
     }
 
     fn add_stability(&mut self) {

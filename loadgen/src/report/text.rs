@@ -75,7 +75,7 @@ pub(crate) fn screen(report: &Report) -> String {
         let _ = writeln!(f, "  UNRELIABLE   {why}");
     }
     header_lines(f, report);
-    if report.ops > 0 {
+    if report.ops + report.unsent > 0 {
         let offered = report
             .offered_per_s
             .map_or(String::new(), |rate| format!(", {} offered", si(rate)));
@@ -190,14 +190,10 @@ fn latency_lines(f: &mut String, report: &Report) {
     if let Some(service) = &report.service {
         let _ = writeln!(f, "  service      {}", quantiles(service));
     }
-    if report.operations.len() > 1 {
-        for (name, op) in &report.operations {
-            let _ = writeln!(
-                f,
-                "    {name:10} {}  ({})",
-                quantiles(&op.response),
-                si(op.response.ops as f64)
-            );
+    if report.named_latencies().count() > 1 {
+        for (name, latency) in report.named_latencies() {
+            let count = si(latency.ops as f64);
+            let _ = writeln!(f, "    {name:10} {}  ({count})", quantiles(latency));
         }
     }
     if report.servers.len() > 1 {
@@ -339,21 +335,9 @@ fn resource_lines(f: &mut String, report: &Report) {
             .collect();
         let _ = writeln!(f, "  by thread    {} us/op", busiest.join(", "));
     }
-    let threads = report.request_threads();
-    let loads = threads
-        .iter()
-        .take(THREADS_MAX)
-        .map(|thread| format!("{} {:.0} %", report.thread_label(thread), thread.percent()));
-    let loads: Vec<String> = loads
-        .chain(
-            report
-                .server_log
-                .iter()
-                .map(|log| format!("log writes {:.0} %", log.busy_percent)),
-        )
-        .collect();
+    let loads = report.utilization_text(THREADS_MAX);
     if !loads.is_empty() {
-        let _ = writeln!(f, "  utilization  {}", loads.join(", "));
+        let _ = writeln!(f, "  utilization  {loads}");
     }
     if let (Some(per_op), Some(per_s)) = (
         report.server_disk_bytes_per_op,

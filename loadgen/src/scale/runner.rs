@@ -80,6 +80,7 @@ impl<'a> Runner<'a> {
 
     fn measure(&mut self, trial: &Trial) -> Result<Run, PlanError> {
         let (name, spec) = &self.workloads[trial.workload.index];
+        let is_raised = trial.load.outstanding != spec.outstanding;
         let spec = WorkloadSpec {
             connections: trial.load.connections,
             outstanding: trial.load.outstanding,
@@ -87,10 +88,18 @@ impl<'a> Runner<'a> {
         };
         // Generators on other hosts take the load from the flags.
         let flags = LoadArgs {
-            outstanding: Some(trial.load.outstanding),
+            outstanding: is_raised
+                .then_some(trial.load.outstanding)
+                .or(self.flags.outstanding),
             ..self.flags.clone()
         };
-        let server = self.bench.start(&trial.settings)?;
+        let name_settings = |error| match error {
+            PlanError::ServerStart(why) if !trial.label.is_empty() => {
+                PlanError::ServerStart(format!("with {}: {why}", trial.label))
+            }
+            error => error,
+        };
+        let server = self.bench.start(&trial.settings).map_err(name_settings)?;
         let report = self
             .bench
             .run(&server, &(name.clone(), spec), &flags, None)?;

@@ -1,9 +1,8 @@
 //! Session churn. Each operation closes a session; the worker then opens a new one and times its
 //! handshake.
 
-use super::{ConnectionHandle, Ledger, Workload};
+use super::{ConnectionHandle, Workload};
 use crate::operation::{OpTiming, Reply};
-use crate::stats::Op;
 
 /// A workload that only opens and closes sessions.
 pub(crate) struct Storm;
@@ -19,12 +18,4 @@ impl Workload for Storm {
     }
 
     fn reply(&mut self, _port: &mut ConnectionHandle<'_, ()>, _reply: &Reply<'_, ()>) {}
-
-    fn default_op(&self) -> Op {
-        Op::Connect
-    }
-
-    fn ledger(self) -> Ledger {
-        Ledger::default()
-    }
 }

@@ -28,8 +28,7 @@ def test_every_consumer_receives_every_change(server, tmp_path, mode):
     workload.write_text(f'recipe = "feed"\nconsumers = 3\nmulti-percent = 20\n{mode}\n')
     run = report(server, workload, *SHORT[:-4], "-d", "2s", "-t", 2, "--rate", 200)
     writes = {name: run["operations"][name]["response"]["ops"] for name in ("set", "multi")}
-    # The report counts a write that a busy machine left unsent as a set.
-    assert run["events"] >= 3 * (writes["set"] - run["unsent"] + 3 * writes["multi"]) > 0
+    assert run["events"] >= 3 * (writes["set"] + 3 * writes["multi"]) > 0
     assert (run["disconnects"] > 0, run["catch_up_s"] is not None) == ("herd" in mode, "catch-up" in mode)
 
 
@@ -86,7 +85,7 @@ def test_tune_rejects_bad_input_and_leaves_nothing(tmp_path):
     assert "existing directory" in loadgen(*tune, tmp_path / "missing" / "p.toml", status=2)
     tune.append(tmp_path / "p.toml")
     assert "unknown setting" in loadgen(*tune, "--try", "threads.nonsense=1", "--falconer", servers.BINARY, status=2)
-    assert "--rate does not apply" in loadgen(*tune, "--rate", 5, status=2)
+    assert "--rate has no effect on `tune`" in loadgen(*tune, "--rate", 5, status=2)
     assert "--falconer" in loadgen(*tune, "--falconer", tmp_path / "missing", status=2)
     assert not list(tmp_path.iterdir())
 
@@ -142,7 +141,7 @@ def test_the_tuning_walk_through_runs_as_printed(tmp_path):
     environment = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert all(text in done.stdout for text in ("limited by", "utilization", "changed / default", "server CPU us/op"))
+    assert all(text in done.stdout for text in ("changed / default", "server CPU us/op"))
 
 
 def test_inserts_are_verified_on_deep_paths_beside_idle_watchers(make_server):
@@ -190,3 +189,23 @@ def test_an_outage_counts_as_one_lost_connection_per_client(make_server, tmp_pat
         finally:
             load.send_signal(signal.SIGINT)
         assert json.loads(load.communicate()[0])["disconnects"] == 4
+
+
+def test_an_objective_names_an_operation_also_across_generators(server):
+    load = ["mixed", *SHORT, "--server", server.hosts, "--generators", "a,b", "--launch", LOADGEN]
+    text = loadgen(*load, "--assert", "get.p99.95<100s,write.max<100s,set.p75<1us,sett.p99<100s", status=3)
+    assert re.findall(r"FAILED (\S+): (\w+)", text) == [("set.p75<1us", "measured"), ("sett.p99<100s", "not")]
+    search = ["read", *SHORT[:-4], "-d", 1, "--server", server.hosts, "--find-max", "set.p99<1s"]
+    assert "which has latencies for all, get, read" in loadgen(*search, status=2)
+
+
+def test_a_comparison_of_searches_plots_the_objective_shows_progress_and_keeps_its_budget(server, tmp_path):
+    search = ["--find-max", "set.p95<50s", "--rate", 20, "--arrivals", "constant", "--workload", "write", *SHORT[:-4], "-d", "200ms"]
+    compare = ["compare", f"a={server.hosts}", f"b={server.hosts}", "--rounds", 1, *search]
+    assert "--budget ran out" in loadgen(*compare, "--budget", "1us", status=2)
+    # The second condition ends the search early on any machine.
+    compare[compare.index("set.p95<50s")] += ",ops<100"
+    text = loadgen(*compare, "--budget", "10m", "--html", tmp_path / "html")
+    assert "searching on b, round 1" in text and text.count("40/s offered: write") >= 2
+    chart = (tmp_path / "html").read_text().split("Latency by offered rate: set.p95&lt;50s</h2>")[1].split("</svg>")[0]
+    assert chart.count("<polyline") == 2 and 'class="limit"' in chart and "b, round 1" in chart
