@@ -67,7 +67,7 @@ impl Default for Member {
             zab: ZabConfig::new(ME, ensemble),
             ..SequencerConfig::alone(ME, 1)
         };
-        let replica = ShardConfig {
+        let shard_config = ShardConfig {
             server: ME,
             alone: false,
             ..ShardConfig::default()
@@ -76,7 +76,7 @@ impl Default for Member {
         let shared = ShardShared::default();
         let lease = shared.lease.clone();
         let mut member = Member {
-            shard: Shard::new(replica, state.publish(), shared),
+            shard: Shard::new(shard_config, state.publish(), shared),
             state,
             sequencer: Sequencer::new(config, ZabStartState::fresh(CLUSTER), lease, 0),
             client: None,
@@ -453,7 +453,7 @@ impl Member {
                     ME,
                 )));
             }
-            SequencerEffect::Down { message, .. } => self.shard.on_sequencer_message(message),
+            SequencerEffect::ToShard { message, .. } => self.shard.on_sequencer_message(message),
             SequencerEffect::Members(_) => {}
             SequencerEffect::Replication(effect) => self.replicate(effect),
         }
@@ -491,7 +491,7 @@ impl Member {
                 self.log.retain(|batch| batch.position().zxid <= to.zxid);
                 self.writing.clear();
             }
-            ZabEffect::Feed { after, token } => {
+            ZabEffect::ReadBatches { after, token } => {
                 let batches = self
                     .log
                     .iter()
@@ -519,10 +519,12 @@ impl Member {
                 let end = (!last).then_some(offset + bytes.len() as u64);
                 self.sequencer.snapshot_wrote(pointer, end, now_ms);
             }
-            // A real server would restart with an empty directory after `SetAside`.
-            ZabEffect::SetAside | ZabEffect::Remember(_) => {}
-            ZabEffect::Find { peer, missing } => self.sequencer.found(peer, missing, None, now_ms),
-            ZabEffect::Fill { .. } => unreachable!("the log is never corrupt"),
+            // A real server would restart with an empty directory after `Quarantine`.
+            ZabEffect::Quarantine | ZabEffect::StoreWatermarks(_) => {}
+            ZabEffect::FindRepairBatch { peer, missing } => {
+                self.sequencer.found(peer, missing, None, now_ms)
+            }
+            ZabEffect::WriteRepairBatches { .. } => unreachable!("the log is never corrupt"),
             ZabEffect::Commit(_) | ZabEffect::Change(_) => {
                 unreachable!("the sequencer handles these effects")
             }

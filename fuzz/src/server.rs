@@ -20,7 +20,7 @@ pub fn start(cluster: u128, keeps_batches: bool) -> SoloServer {
         digest_enabled: true,
         ..AuthConfig::default()
     };
-    let node = SequencerConfig {
+    let sequencer_config = SequencerConfig {
         tick_ms: 10_000,
         prepare: PrepareConfig {
             auth: auth.clone(),
@@ -34,7 +34,7 @@ pub fn start(cluster: u128, keeps_batches: bool) -> SoloServer {
         },
         ..SequencerConfig::alone(1, SHARDS)
     };
-    let replica = ShardConfig {
+    let shard_config = ShardConfig {
         auth,
         session_timeout_ms_min: 4000,
         session_timeout_ms_max: TIMEOUT_MS,
@@ -44,7 +44,7 @@ pub fn start(cluster: u128, keeps_batches: bool) -> SoloServer {
     SoloServer::start(SoloConfig {
         cluster,
         keeps_batches,
-        ..SoloConfig::new(replica, node)
+        ..SoloConfig::new(shard_config, sequencer_config)
     })
 }
 

@@ -518,9 +518,9 @@ impl Journal {
     }
 
     /// Persists the acknowledgement watermarks of as many disks as fit in the superblock.
-    pub fn remember(&mut self, disks: &[AckWatermark], out: &mut Vec<JournalEffect>) {
+    pub fn store_watermarks(&mut self, disks: &[AckWatermark], out: &mut Vec<JournalEffect>) {
         if !self.failed {
-            self.space.remember(disks);
+            self.space.store_watermarks(disks);
             // The first voters of a bootstrap share the write of the promise that follows.
             if disks.is_empty() || disks.iter().any(|seen| seen.zxid > Zxid::ZERO) {
                 self.start_due_job(self.now_ms, out);

@@ -451,7 +451,7 @@ impl LogSpace {
     }
 
     /// See `Journal::remember`.
-    pub(super) fn remember(&mut self, disks: &[AckWatermark]) {
+    pub(super) fn store_watermarks(&mut self, disks: &[AckWatermark]) {
         let seen = self.seen.insert(Default::default());
         for (seen, disk) in seen.iter_mut().zip(disks) {
             *seen = *disk;

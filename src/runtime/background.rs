@@ -176,7 +176,7 @@ struct HugePages {
 impl HugePages {
     fn before(&mut self, task: &BackgroundTask) {
         self.set(match task {
-            BackgroundTask::StorePiece { pointer, .. } | BackgroundTask::Verify { pointer, .. } => {
+            BackgroundTask::StoreChunk { pointer, .. } | BackgroundTask::Verify { pointer, .. } => {
                 pointer.bytes >= HUGE_PAGES_FROM_BYTES
             }
             _ => false,

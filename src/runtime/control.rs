@@ -151,7 +151,7 @@ pub(crate) enum PipelineMessage {
     /// The server is shutting down.
     Stop,
     /// A core has sent its clients all outstanding responses after `CoreControl::Leave`.
-    Answered,
+    ShardDrained,
     /// A core has switched to its view of the new tree.
     Swapped,
     /// Return the source for a backup.

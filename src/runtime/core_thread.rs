@@ -255,13 +255,13 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         );
         let committed = sequencer.members.known.clone();
         let id = config.server.id;
-        let alone = config.ensemble.is_none();
+        let is_standalone = config.ensemble.is_none();
         let parts = PipelineParts {
             config: PipelineConfig {
                 boot,
                 server: id,
                 cores: server.cores.len(),
-                alone,
+                is_standalone,
                 tick_ms,
                 hash_seed,
                 large_step_nodes: (core < server.shards).then_some(LARGE_STEP_NODES),
@@ -291,7 +291,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
             // The send fails only if that core has failed, which aborts startup.
             let _ = core.send(pipeline.tree().view().clone());
         }
-        Ok(PipelineDriver::new(ends, pipeline, id, alone))
+        Ok(PipelineDriver::new(ends, pipeline, id, is_standalone))
     });
     let pipeline = pipeline.transpose()?;
     let Ok(view) = first_view.recv() else {

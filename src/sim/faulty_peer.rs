@@ -424,7 +424,7 @@ impl FaultyPeer<'_, '_> {
                     ForwardResponseCode::Drop,
                     ForwardResponseCode::Synced,
                 ][self.below(3)];
-                return PeerMessage::Sequencer(SequencerMessage::Answer {
+                return PeerMessage::Sequencer(SequencerMessage::Response {
                     epoch,
                     boot,
                     shard,

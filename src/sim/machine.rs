@@ -59,7 +59,7 @@ pub(crate) struct SimMachine {
     pub disk: Rc<SimDisk>,
     pub clock: MachineClock,
     pub process: Option<SimProcess>,
-    /// The newest protocol version of the installed release. The running process may be older.
+    /// The newest data format of the installed release. The running process may be older.
     pub reads: u16,
     pub paused_until_us: u64,
     /// The shard of [`crate::plan::Fault::PauseThread`], and the end of the pause.

@@ -469,7 +469,7 @@ impl RunPlan {
         plan
     }
 
-    /// Returns the protocol version that the ensemble reaches once every server is upgraded.
+    /// Returns the data format that the ensemble reaches once every server is upgraded.
     pub(crate) fn newest_version(&self) -> u16 {
         if self.keeper_mode {
             data_format::KEEPER_CVERSION

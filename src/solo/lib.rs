@@ -42,8 +42,8 @@ const WALL_MS: i64 = 1_000_000;
 pub struct SoloConfig {
     pub cluster: u128,
     /// The configuration of every shard; `shard` is overwritten for each.
-    pub replica: ShardConfig,
-    pub node: SequencerConfig,
+    pub shard: ShardConfig,
+    pub sequencer: SequencerConfig,
     pub integrity: IntegrityConfig,
     /// It has no archive, because the log is not stored.
     pub feed: Arc<FeedHub>,
@@ -55,11 +55,11 @@ pub struct SoloConfig {
 
 impl SoloConfig {
     /// Returns the configuration of an empty server without optional features.
-    pub fn new(replica: ShardConfig, node: SequencerConfig) -> SoloConfig {
+    pub fn new(shard: ShardConfig, sequencer: SequencerConfig) -> SoloConfig {
         SoloConfig {
             cluster: 1,
-            replica,
-            node,
+            shard,
+            sequencer,
             integrity: IntegrityConfig::default(),
             feed: Arc::default(),
             state: TreeState::new(false),
@@ -127,8 +127,8 @@ impl SoloServer {
     ) -> SoloServer {
         let SoloConfig {
             cluster,
-            replica: shard_config,
-            node: sequencer_config,
+            shard: shard_config,
+            sequencer: sequencer_config,
             integrity,
             feed,
             mut state,
@@ -153,7 +153,7 @@ impl SoloServer {
             boot: sequencer_config.boot,
             server: shard_config.server,
             cores,
-            alone: true,
+            is_standalone: true,
             tick_ms: 1,
             hash_seed: 0,
             large_step_nodes,
@@ -482,7 +482,7 @@ impl SoloServer {
                 .tokens
                 .push_back((client(conn), self.shards[shard].kerberos_token(conn))),
             ShardAction::FourLetter(conn, ..) => {
-                self.shards[shard].four_letter_answer(conn, "imok".into())
+                self.shards[shard].four_letter_response(conn, "imok".into())
             }
             ShardAction::Pause(conn) => {
                 self.paused.insert(client(conn));
@@ -510,7 +510,7 @@ impl SoloServer {
         }
         while let Some(message) = self.pipeline.next_shard_message() {
             match message {
-                ShardMessage::Answer { shard, message } => match &mut self.learners {
+                ShardMessage::Sequencer { shard, message } => match &mut self.learners {
                     Some(learners) if usize::from(*shard) + 1 == self.shards.len() => {
                         learners.down(*message)
                     }

@@ -68,7 +68,7 @@ mod tests {
     use crate::zxid::Zxid;
 
     /// Different releases read each other's logs, so the encoding of an existing variant must never
-    /// change. A new variant goes last and gets a new protocol version ([`crate::version`]).
+    /// change. A new variant goes last and gets a new [data format](crate::data_format).
     #[test]
     fn the_encoding_of_every_op_is_stable() {
         let ops = [

@@ -42,7 +42,7 @@ pub struct ZabConfig {
     /// no peer may be silent for longer.
     pub ack_stall_ms: u64,
     /// Interval at which acknowledgement watermarks are persisted.
-    pub remember_every_ms: u64,
+    pub persist_watermarks_ms: u64,
     /// Whether this server relays batches to observers and, as an observer, replicates from a
     /// relay.
     pub relays: bool,
@@ -79,7 +79,7 @@ impl ZabConfig {
             peer_window_bytes: PEER_WINDOW_BYTES,
             join_stall_ms: 20_000,
             ack_stall_ms: 10_000,
-            remember_every_ms: 10_000,
+            persist_watermarks_ms: 10_000,
             relays: false,
             relay_seats: RELAY_SEATS,
             bootstrap_delay_ms: 0,

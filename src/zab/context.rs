@@ -81,7 +81,7 @@ impl ZabContext {
             since: config.ensemble_since,
             ensemble: config.ensemble.clone(),
         });
-        let mut watermarks = AckWatermarks::new(&start.seen, now_ms + config.remember_every_ms);
+        let mut watermarks = AckWatermarks::new(&start.seen, now_ms + config.persist_watermarks_ms);
         watermarks.forget_standalone(config.server, disk.id());
         for batch in &start.pending {
             voters.on_append(batch);
@@ -226,7 +226,7 @@ impl ZabContext {
     /// are ignored.
     pub(super) fn read_log_after(&mut self, after: LogPosition) -> u64 {
         self.last_read_token += 1;
-        self.outbox.push(ZabEffect::Feed {
+        self.outbox.push(ZabEffect::ReadBatches {
             after,
             token: self.last_read_token,
         });

@@ -78,7 +78,7 @@ impl ExploredZab {
     /// Lets the timers of `timeout` expire at the next tick.
     pub fn expire(&mut self, timeout: Timeout) {
         if timeout == Timeout::Heartbeat {
-            self.0.remember_disks();
+            self.0.persist_watermarks();
         }
         let Zab { role, cx } = &mut self.0;
         if timeout != Timeout::Heartbeat {

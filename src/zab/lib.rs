@@ -77,7 +77,7 @@ pub enum ZabEffect {
     Commit(Arc<Batch>),
     /// Read batches after a position from the log, then call [`Zab::on_batches_read`] with the
     /// token.
-    Feed { after: LogPosition, token: u64 },
+    ReadBatches { after: LogPosition, token: u64 },
     /// Read a snapshot chunk for a peer, then call [`Zab::snapshot_read`].
     ReadSnapshot {
         peer: u16,
@@ -94,13 +94,13 @@ pub enum ZabEffect {
     },
     /// The disk has lost acknowledged writes, is retired or cannot be repaired: quarantine its
     /// files and restart with an empty data directory.
-    SetAside,
+    Quarantine,
     /// Persist these watermarks in the superblock.
-    Remember(Vec<AckWatermark>),
+    StoreWatermarks(Vec<AckWatermark>),
     /// Read the batch that `peer` needs for repair, then call [`Zab::found`].
-    Find { peer: u16, missing: MissingBatch },
+    FindRepairBatch { peer: u16, missing: MissingBatch },
     /// Write these batches over the corrupt range, then restart.
-    Fill {
+    WriteRepairBatches {
         corrupt_range: CorruptRange,
         batches: Vec<Batch>,
     },
@@ -232,8 +232,7 @@ impl Zab {
 
     // ---- links and messages
 
-    /// Reports a fresh two-way connection to `peer`, which supports protocol versions up to
-    /// `version`.
+    /// Reports a fresh two-way connection to `peer`, which has the link `version`.
     pub fn peer_up(&mut self, peer: u16, version: u16, now_ms: u64) {
         let cx = self.cx.at(now_ms);
         if cx.has_left {
@@ -485,13 +484,13 @@ impl Zab {
 
     /// Persists the watermarks if they have changed. A sole server persists only its own, by which
     /// startup detects an old copy of the log.
-    pub fn remember_disks(&mut self) {
+    pub fn persist_watermarks(&mut self) {
         self.cx.persist_watermarks(self.role.is_leader());
     }
 
     // ---- completions of background work
 
-    /// Completes [`ZabEffect::Feed`]. `batches` is `None` if the log no longer reaches back that
+    /// Completes [`ZabEffect::ReadBatches`]. `batches` is `None` if the log no longer reaches back that
     /// far.
     pub fn on_batches_read(&mut self, token: u64, batches: Option<Vec<Batch>>, now_ms: u64) {
         let cx = self.cx.at(now_ms);
@@ -549,7 +548,7 @@ impl Zab {
         cx.persist_admission();
     }
 
-    /// Completes [`ZabEffect::Find`].
+    /// Completes [`ZabEffect::FindRepairBatch`].
     pub fn found(&mut self, peer: u16, missing: MissingBatch, batch: Option<Arc<Batch>>) {
         self.cx.send_repair_response(peer, missing, batch);
     }
@@ -592,8 +591,8 @@ impl Zab {
             .barrier()
     }
 
-    /// Requests an epoch renewal, because the zxid counter is nearly exhausted or a newer protocol
-    /// version is available.
+    /// Requests an epoch renewal, because the zxid counter is nearly exhausted or a newer data
+    /// format is available.
     pub fn renew_soon(&mut self) {
         if let Some(leader) = self.role.leader_mut() {
             leader.request_epoch_after(leader.epoch);
@@ -713,7 +712,7 @@ impl Zab {
 
     /// Returns the epoch in which this leader answers a request of `peer`, if that is connected. It
     /// answers during an epoch renewal too, because followers do not retry.
-    pub fn answering_epoch(&self, peer: u16) -> Option<u32> {
+    pub fn responding_epoch(&self, peer: u16) -> Option<u32> {
         self.role.led_epoch().filter(|_| self.cx.outbox.is_up(peer))
     }
 
@@ -725,7 +724,7 @@ impl Zab {
     }
 
     /// Notes a response to a forwarded request, and returns whether it is from the leader.
-    pub fn accept_answer(&mut self, peer: u16, now_ms: u64) -> bool {
+    pub fn accept_response(&mut self, peer: u16, now_ms: u64) -> bool {
         self.accept_from(peer, now_ms) && self.role.follows(peer)
     }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 #[derive(Default)]
 pub(crate) struct Outbox {
-    /// The newest protocol version that each connected peer supports.
+    /// The link version of each connected peer.
     peers: BTreeMap<u16, u16>,
     effects: VecDeque<ZabEffect>,
 }
@@ -54,8 +54,8 @@ impl Outbox {
         self.peers.keys().copied()
     }
 
-    /// Returns the newest protocol version that `peer` supports, or 0 if it is not connected.
-    pub(super) fn version_of(&self, peer: u16) -> u16 {
+    /// Returns the link version of `peer`, or 0 if it is not connected.
+    pub(super) fn link_version(&self, peer: u16) -> u16 {
         self.peers.get(&peer).copied().unwrap_or(0)
     }
 

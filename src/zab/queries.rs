@@ -28,10 +28,10 @@ impl Zab {
         self.cx.disk.id()
     }
 
-    /// Returns the protocol version of the current epoch. Newer features are neither sent nor
+    /// Returns the data format of the current epoch. Newer features are neither sent nor
     /// logged.
-    pub fn version(&self) -> u16 {
-        self.cx.version()
+    pub fn data_format(&self) -> u16 {
+        self.cx.data_format()
     }
 
     /// Whether every member and connected peer can read `version`.
@@ -41,7 +41,7 @@ impl Zab {
 
     /// Returns the version that `peer` has advertised, or 0 if it is not connected.
     pub fn link_version(&self, peer: u16) -> u16 {
-        self.cx.outbox.version_of(peer)
+        self.cx.outbox.link_version(peer)
     }
 
     pub fn role_status(&self) -> RoleStatus {

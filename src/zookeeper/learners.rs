@@ -559,7 +559,7 @@ impl ZkLearners {
         ToSequencer::Submit(SubmitRequest {
             conn: id,
             sequence,
-            route: self.leader_generation,
+            generation: self.leader_generation,
             opcode,
             session,
             local,
@@ -708,12 +708,12 @@ impl ZkLearners {
     /// Handles a message from the sequencer that is not a transaction.
     pub fn down(&mut self, message: FromSequencer) {
         match message {
-            FromSequencer::Route { number, .. } if number == self.leader_generation => {}
-            FromSequencer::Route { number, .. } => {
+            FromSequencer::LeaderGeneration { number, .. } if number == self.leader_generation => {}
+            FromSequencer::LeaderGeneration { number, .. } => {
                 self.leader_generation = number;
                 self.close_all("the outcome of its requests is unknown");
             }
-            FromSequencer::Answer {
+            FromSequencer::Response {
                 conn,
                 sequence,
                 after,

@@ -96,7 +96,7 @@ pub struct SubmitRequest<'a> {
     pub sequence: u32,
     /// The leader generation known to the shard. Requests of an older one are dropped, so that none
     /// overtakes an abandoned request.
-    pub route: u32,
+    pub generation: u32,
     pub opcode: i32,
     pub session: i64,
     /// Set for a local session, by the sequencer of the request's server and never by a shard.
@@ -182,7 +182,7 @@ impl<'a> SubmitRequest<'a> {
         (body.len() == body_len).then(|| SubmitRequest {
             conn: ConnId(u64_at(0)),
             sequence: u32_at(8),
-            route: u32_at(12),
+            generation: u32_at(12),
             opcode: u32_at(16) as i32,
             session: u64_at(20) as i64,
             local,
@@ -227,7 +227,7 @@ impl<'a> SubmitRequest<'a> {
         head[4..8].copy_from_slice(&kind.to_le_bytes());
         head[8..16].copy_from_slice(&self.conn.0.to_le_bytes());
         head[16..20].copy_from_slice(&self.sequence.to_le_bytes());
-        head[20..24].copy_from_slice(&self.route.to_le_bytes());
+        head[20..24].copy_from_slice(&self.generation.to_le_bytes());
         head[24..28].copy_from_slice(&self.opcode.to_le_bytes());
         head[28..36].copy_from_slice(&self.session.to_le_bytes());
         head[36..40].copy_from_slice(
@@ -323,7 +323,7 @@ impl<'a> ToSequencer<'a> {
 pub enum FromSequencer {
     /// A response without a transaction. The shard delivers it once it has applied everything up to
     /// `after`.
-    Answer {
+    Response {
         conn: ConnId,
         sequence: u32,
         after: Zxid,
@@ -332,7 +332,7 @@ pub enum FromSequencer {
     /// The current leader generation. If it changed, connections with requests in flight close at
     /// once, because their outcome is unknown. If `open` is false, the server has been unable to
     /// serve for too long: all connections close and no handshake is accepted.
-    Route { number: u32, open: bool },
+    LeaderGeneration { number: u32, open: bool },
     /// The server has lost or regained contact with a quorum. While it is lost, a client that
     /// accepts read-only service gets it at once, even if the server is still open.
     Quorum { is_lost: bool },
@@ -373,7 +373,7 @@ mod tests {
         let submit = SubmitRequest {
             conn,
             sequence: 9,
-            route: 2,
+            generation: 2,
             opcode: 5,
             session: -8,
             local: None,
@@ -423,7 +423,7 @@ mod tests {
         let valid = SubmitRequest {
             conn: ConnId::new(7, 3),
             sequence: 9,
-            route: 2,
+            generation: 2,
             opcode: op::CREATE_SESSION,
             session: 0,
             local: Some(LocalSessionInfo {

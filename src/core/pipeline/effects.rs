@@ -31,12 +31,12 @@ pub enum PipelineEffect {
     /// Run the task in its lane, after earlier tasks, then call [`super::Pipeline::on_task_done`].
     Work(BackgroundTask),
     /// Send the control message to every core, after earlier ones.
-    TellAll(CoreControl),
+    Broadcast(CoreControl),
     /// The disk has lost acknowledged data: quarantine its files and restart without them.
-    SetAside,
+    Quarantine,
     /// Restart from the disk: the log has been repaired, or a snapshot being installed does not fit
     /// in memory next to the old tree.
-    StartAgain,
+    Restart,
     /// Exit the process: the server must send nothing more that depends on this disk.
     Fatal(DiskFailure),
 }
@@ -45,7 +45,7 @@ pub enum PipelineEffect {
 /// batch is delivered before it.
 #[derive(Clone)]
 pub enum ShardMessage {
-    Answer {
+    Sequencer {
         shard: u16,
         message: FromSequencer,
     },
@@ -62,6 +62,6 @@ pub enum CoreControl {
     /// Switch to this view, then call [`super::Pipeline::swapped`].
     Swap(Arc<TreeView>),
     /// The server is stopping: accept nothing new, complete the requests in flight and close, then
-    /// call [`super::Pipeline::answered`].
+    /// call [`super::Pipeline::on_shard_drained`].
     Leave,
 }

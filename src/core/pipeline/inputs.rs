@@ -17,8 +17,8 @@ pub struct ClockReading {
 /// An event on a link to another server.
 #[derive(Debug)]
 pub enum PeerEvent {
-    /// A new link, on which nothing has been sent or received. The peer supports protocol versions
-    /// up to `version`.
+    /// A new link, on which nothing has been sent or received. The peer has the link
+    /// `version`.
     Up {
         peer: u16,
         version: u16,

@@ -339,7 +339,7 @@ impl Sequencer {
     /// notifies its followers so that they need not wait for a timeout.
     pub(crate) fn leave(&mut self) {
         self.cx.leaving = true;
-        self.cx.zab.remember_disks();
+        self.cx.zab.persist_watermarks();
     }
 
     /// Ends `session`, and returns true, if it is local and no upgrade is in flight.
@@ -437,7 +437,7 @@ impl Sequencer {
         wall_ms: i64,
     ) {
         match *message {
-            ToSequencer::Submit(ref submit) if submit.route != self.cx.gate.generation() => {}
+            ToSequencer::Submit(ref submit) if submit.generation != self.cx.gate.generation() => {}
             ToSequencer::Submit(ref submit) => self.on_request(
                 shard,
                 submit,

@@ -15,7 +15,7 @@ pub enum SequencerEffect {
     /// A committed batch for all shards to apply. Responses that precede it have already been
     /// emitted.
     Publish(Arc<Batch>),
-    Down {
+    ToShard {
         shard: u16,
         message: FromSequencer,
     },
@@ -69,7 +69,7 @@ impl Outbox {
     }
 
     pub(super) fn send_to_shard(&mut self, shard: u16, message: FromSequencer) {
-        self.push(SequencerEffect::Down { shard, message });
+        self.push(SequencerEffect::ToShard { shard, message });
     }
 
     pub(super) fn send_to_shards(&mut self, message: FromSequencer) {
@@ -90,7 +90,7 @@ impl Outbox {
     ) {
         self.send_to_shard(
             shard,
-            FromSequencer::Answer {
+            FromSequencer::Response {
                 conn: ConnId(conn),
                 sequence,
                 after,

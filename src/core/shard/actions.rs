@@ -28,7 +28,7 @@ pub enum ShardAction {
     Pause(ConnId),
     /// Resume receiving.
     Resume(ConnId),
-    /// Run a four-letter command with its argument, and pass the output to `four_letter_answer`.
+    /// Run a four-letter command with its argument, and pass the output to `four_letter_response`.
     FourLetter(ConnId, [u8; 4], Box<[u8]>),
     /// Verify the token from `kerberos_token`, and pass the result to `kerberos_step`.
     Kerberos(ConnId),

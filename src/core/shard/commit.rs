@@ -221,7 +221,9 @@ impl Shard {
     /// Handles a message from the sequencer that is not a transaction.
     pub fn on_sequencer_message(&mut self, message: FromSequencer) {
         match message {
-            FromSequencer::Route { number, open } => self.on_leader_generation(number, open),
+            FromSequencer::LeaderGeneration { number, open } => {
+                self.on_leader_generation(number, open)
+            }
             FromSequencer::Quorum { is_lost } => self.on_quorum_change(is_lost),
             FromSequencer::LargeRequests => {
                 Arc::make_mut(&mut self.cx.config).bounds.frame_bytes_max =
@@ -233,7 +235,7 @@ impl Shard {
                 asker,
             } => self.detach_session(session, ended, asker),
             // The leader has rejected a delivery mark.
-            FromSequencer::Answer {
+            FromSequencer::Response {
                 conn,
                 sequence: Origin::NO_REQUEST,
                 what,
@@ -242,7 +244,7 @@ impl Shard {
                 SequencerResponse::Drop => self.with_conn(conn, |shard, conn| shard.cx.close(conn)),
                 _ => self.readers.replays.restart_confirmation(conn),
             },
-            FromSequencer::Answer {
+            FromSequencer::Response {
                 conn,
                 sequence,
                 after,

@@ -59,7 +59,7 @@ struct ShardListener {
 /// Feeds one shard's state machine and carries out its actions.
 pub(crate) struct ShardDriver {
     channels: ShardChannels,
-    machine: Shard,
+    shard: Shard,
     sockets: ClientSockets,
     tls: TlsLayer,
     exchanges: KerberosExchanges,
@@ -82,17 +82,17 @@ impl ShardDriver {
     /// requests in flight is limited.
     pub(crate) fn new(
         channels: ShardChannels,
-        machine: Shard,
+        shard: Shard,
         tick_ms: u64,
         limited: bool,
     ) -> ShardDriver {
         channels.server.cores[channels.core]
             .watches
-            .get_or_init(|| machine.watches().filter().clone());
+            .get_or_init(|| shard.watches().filter().clone());
         ShardDriver {
             sockets: ClientSockets::new(channels.server.receive_budget.clone()),
             channels,
-            machine,
+            shard,
             tls: TlsLayer::default(),
             exchanges: KerberosExchanges::default(),
             listeners: Vec::new(),
@@ -106,11 +106,11 @@ impl ShardDriver {
     }
 
     pub(crate) fn take_audit_lines(&mut self) -> AuditLines {
-        self.machine.take_compact_audit_lines()
+        self.shard.take_compact_audit_lines()
     }
 
     pub(crate) fn has_responses(&self) -> bool {
-        self.machine.has_responses()
+        self.shard.has_responses()
     }
 
     fn own_core(&self) -> &CoreHandle {
@@ -122,32 +122,32 @@ impl ShardDriver {
     /// Applies all published batches. Runs before the requests of the same iteration, so that a
     /// read sees every write that this server has acknowledged.
     pub(crate) fn apply(&mut self, now: Uptime) {
-        self.machine.begin_iteration(now.us);
+        self.shard.begin_iteration(now.us);
         self.share_outstanding();
         let ShardDriver {
-            channels, machine, ..
+            channels, shard, ..
         } = self;
         // Responses sent before a batch was published belong before or between its transactions. So
         // read the published index first, then take the responses, then apply up to that index.
         let published = channels.commits.published();
         channels
             .responses
-            .drain(|message| machine.on_sequencer_message(message));
+            .drain(|message| shard.on_sequencer_message(message));
         let has_clients = channels.core < channels.server.shards;
         let mut unapplied = published - channels.commits.cursor();
         channels.commits.drain(published, |committed| {
             unapplied -= 1;
             if has_clients {
-                machine.apply_in_sequence(committed, unapplied == 0);
+                shard.apply_in_sequence(committed, unapplied == 0);
             } else {
-                machine.follow(committed);
+                shard.follow(committed);
             }
         });
     }
 
     /// Records that this iteration's responses are being sent.
     pub(crate) fn on_responses_sent(&mut self, now: Uptime) {
-        self.machine.end_iteration(now.us);
+        self.shard.end_iteration(now.us);
     }
 
     /// Shares this shard's count of requests in flight and reads the others'. The result may be one
@@ -156,7 +156,7 @@ impl ShardDriver {
         let Some(shared) = &mut self.outstanding_shared else {
             return;
         };
-        let ours = self.machine.report().outstanding;
+        let ours = self.shard.report().outstanding;
         let all = &self.channels.server.outstanding;
         // A decrease wraps around, which still yields the correct sum.
         let total = match ours.wrapping_sub(*shared) {
@@ -166,7 +166,7 @@ impl ShardDriver {
                 .wrapping_add(change),
         };
         *shared = ours;
-        self.machine
+        self.shard
             .set_outstanding_elsewhere(total.saturating_sub(ours));
     }
 
@@ -182,7 +182,7 @@ impl ShardDriver {
     #[inline]
     pub(crate) fn prefetch(&self, event: &IoEvent) {
         if let IoEvent::Received { token, .. } | IoEvent::Sent { token, .. } = event {
-            self.machine
+            self.shard
                 .prefetch_conn(ConnId::new(token.slot, token.generation));
         }
     }
@@ -198,7 +198,7 @@ impl ShardDriver {
                 buffer,
             } => {
                 if let Some(conn) = self.sockets.sent(token, errno) {
-                    self.machine.sent(conn, buffer);
+                    self.shard.sent(conn, buffer);
                     if self.sockets.is_flushing(conn) || self.tls.has_outgoing(conn) {
                         self.flush(ring, conn);
                     }
@@ -234,10 +234,10 @@ impl ShardDriver {
         if let Some(conn) = self.sockets.received(token, more) {
             self.sockets.size_window(conn, ring.bytes(&data).len());
             if self.tls.is_plain(conn) {
-                self.machine.receive(conn, ring.bytes(&data));
+                self.shard.receive(conn, ring.bytes(&data));
             } else {
                 let opened = self.tls.open(conn, ring.bytes_mut(&mut data));
-                deliver(&mut self.machine, conn, opened);
+                deliver(&mut self.shard, conn, opened);
                 if self.tls.has_outgoing(conn) {
                     self.flush(ring, conn);
                 }
@@ -256,9 +256,9 @@ impl ShardDriver {
         while let Some(conn) = self.tls.next_waiting() {
             let (name, opened) = self.tls.shake_hands(conn);
             if let Some(name) = name {
-                self.machine.certified(conn, name);
+                self.shard.certified(conn, name);
             }
-            deliver(&mut self.machine, conn, opened);
+            deliver(&mut self.shard, conn, opened);
             if self.tls.has_outgoing(conn) {
                 self.flush(ring, conn);
             }
@@ -270,7 +270,7 @@ impl ShardDriver {
             && let Some((conn, verdict)) = self.tls.reverify_next()
         {
             if let Err(error) = verdict {
-                self.machine.on_tls_error(conn, &error);
+                self.shard.on_tls_error(conn, &error);
             }
         }
     }
@@ -326,7 +326,7 @@ impl ShardDriver {
         let mut entropy = [0; 16];
         getrandom::fill(&mut entropy).expect("cannot get random bytes from the kernel");
         let counts = admission.enter(peer.ip());
-        let Some(conn) = self.machine.accept(peer, counts, entropy) else {
+        let Some(conn) = self.shard.accept(peer, counts, entropy) else {
             admission.leave(self.channels.core, Some(peer.ip()));
             return None;
         };
@@ -348,50 +348,48 @@ impl ShardDriver {
                 self.accept(ring);
             }
             CoreMessage::Adopt(socket, port) => self.adopt(ring, socket, port),
-            CoreMessage::Answer(conn, text) => self.machine.four_letter_answer(conn, text),
-            CoreMessage::LongReply(reply) => self.machine.long_reply(reply),
-            CoreMessage::Archive(reply) => self.machine.archive_reply(reply),
+            CoreMessage::Answer(conn, text) => self.shard.four_letter_response(conn, text),
+            CoreMessage::LongReply(reply) => self.shard.long_reply(reply),
+            CoreMessage::Archive(reply) => self.shard.archive_reply(reply),
             CoreMessage::Kerberos(KerberosResult {
                 conn,
                 step,
                 exchange,
             }) => {
-                if self.machine.kerberos_step(conn, step) {
+                if self.shard.kerberos_step(conn, step) {
                     self.exchanges.keep(conn, exchange);
                 }
             }
             // The requester may be gone.
-            CoreMessage::Look { frame, ids, to } => {
-                drop(to.send(self.machine.inspect(&frame, ids)))
-            }
+            CoreMessage::Look { frame, ids, to } => drop(to.send(self.shard.inspect(&frame, ids))),
             CoreMessage::Watchers { path, most, to } => {
-                drop(to.send(self.machine.watchers(&path, most)))
+                drop(to.send(self.shard.watchers(&path, most)))
             }
-            CoreMessage::DataWatches { from, to } => drop(to.send(self.machine.data_watches(from))),
-            CoreMessage::Shed { percentage, to } => drop(to.send(self.machine.shed(percentage))),
-            CoreMessage::View(to) => drop(to.send(self.machine.state().clone())),
+            CoreMessage::DataWatches { from, to } => drop(to.send(self.shard.data_watches(from))),
+            CoreMessage::Shed { percentage, to } => drop(to.send(self.shard.shed(percentage))),
+            CoreMessage::View(to) => drop(to.send(self.shard.state().clone())),
             CoreMessage::Admit { socket, peer, ids } => {
                 if let Some(conn) = self.admit(ring, socket, PortTransport::Plain, peer) {
                     self.tls.mark_internal(conn);
                     if ids.is_empty() {
-                        self.machine.anonymize(conn)
+                        self.shard.anonymize(conn)
                     } else {
-                        self.machine.identified(conn, ids)
+                        self.shard.identified(conn, ids)
                     }
                 }
             }
             CoreMessage::Order(CoreControl::Evict) => {
-                self.machine.evict();
+                self.shard.evict();
                 self.channels.server.post_pipeline(PipelineMessage::Evicted);
             }
             CoreMessage::Order(CoreControl::Swap(view)) => {
-                self.machine.replace_state(view);
+                self.shard.replace_state(view);
                 self.channels.server.post_pipeline(PipelineMessage::Swapped);
             }
-            CoreMessage::Rates(rates) => self.machine.set_rates(rates),
+            CoreMessage::Rates(rates) => self.shard.set_rates(rates),
             CoreMessage::Order(CoreControl::Leave) => {
                 self.stop_accepting(ring);
-                self.machine.leave();
+                self.shard.leave();
                 self.draining_since_ms = Some(self.channels.server.now().ms);
             }
             CoreMessage::Report { .. } | CoreMessage::Pipeline(_) | CoreMessage::Exit => {
@@ -418,11 +416,11 @@ impl ShardDriver {
         // them.
         self.next_tick_ms = (now.ms + 1).next_multiple_of(self.tick_ms);
         self.sockets
-            .check_paused(|conn| self.machine.on_client_progress(conn));
-        self.machine.on_output_read(self.sockets.check_long_sends());
-        self.machine
+            .check_paused(|conn| self.shard.on_client_progress(conn));
+        self.shard.on_output_read(self.sockets.check_long_sends());
+        self.shard
             .check_unread_output(|conn| self.sockets.has_unsent_output(conn));
-        self.machine.tick();
+        self.shard.tick();
         self.sockets.expire(now.ms);
         self.sockets.review_windows(now.ms);
         self.accept(ring);
@@ -442,20 +440,20 @@ impl ShardDriver {
     /// Moves requests into the pipeline's ring, and resumes connections that were waiting for
     /// space.
     pub(crate) fn submit(&mut self, ring: &mut IoRing) {
-        if self.machine.has_submits() {
+        if self.shard.has_submits() {
             self.send_submits(ring);
         }
-        self.machine.resume();
-        if self.machine.has_submits() {
+        self.shard.resume();
+        if self.shard.has_submits() {
             self.send_submits(ring);
         }
-        self.stuck = self.machine.is_stalled() || self.machine.has_submits();
+        self.stuck = self.shard.is_stalled() || self.shard.has_submits();
     }
 
     fn send_submits(&mut self, ring: &mut IoRing) {
         let mut has_sent = false;
-        while !self.machine.submits().is_empty()
-            && self.channels.submits.push_all(self.machine.submits()) > 0
+        while !self.shard.submits().is_empty()
+            && self.channels.submits.push_all(self.shard.submits()) > 0
         {
             has_sent = true;
         }
@@ -467,7 +465,7 @@ impl ShardDriver {
     /// Carries out the state machine's actions, arms receives, and cleans up closed sockets.
     pub(crate) fn perform_actions(&mut self, ring: &mut IoRing, now: Uptime) {
         loop {
-            while let Some(action) = self.machine.next_action() {
+            while let Some(action) = self.shard.next_action() {
                 self.perform(ring, action, now);
             }
             if !self.sockets.has_deferred_work() {
@@ -482,13 +480,13 @@ impl ShardDriver {
                 self.on_socket_closed(closed);
             }
         }
-        if let Some(read) = self.machine.next_long_read() {
+        if let Some(read) = self.shard.next_long_read() {
             self.channels
                 .long_reads
                 .send(read)
                 .expect("the long-read thread outlives the core");
         }
-        if let Some(read) = self.machine.next_archive_read() {
+        if let Some(read) = self.shard.next_archive_read() {
             self.channels
                 .archive
                 .send((self.channels.core, read))
@@ -496,8 +494,8 @@ impl ShardDriver {
         }
         let is_over = |since_ms| {
             now.ms >= since_ms + DRAIN_TIMEOUT_MS
-                && self.machine.is_draining_all()
-                && !self.machine.has_writes_in_flight()
+                && self.shard.is_draining_all()
+                && !self.shard.has_writes_in_flight()
         };
         if self
             .draining_since_ms
@@ -506,9 +504,9 @@ impl ShardDriver {
             self.draining_since_ms = None;
             self.channels
                 .server
-                .post_pipeline(PipelineMessage::Answered);
+                .post_pipeline(PipelineMessage::ShardDrained);
         }
-        let awaits_any_commit = self.machine.awaits_any_commit();
+        let awaits_any_commit = self.shard.awaits_any_commit();
         if awaits_any_commit != self.own_core().awaits_any_commit.load(Ordering::Relaxed) {
             self.own_core()
                 .awaits_any_commit
@@ -519,9 +517,7 @@ impl ShardDriver {
     fn perform(&mut self, ring: &mut IoRing, action: ShardAction, now: Uptime) {
         match action {
             ShardAction::Flush(conn) => self.flush(ring, conn),
-            ShardAction::Close(conn) if self.machine.is_aborted(conn) => {
-                self.sockets.close_now(conn)
-            }
+            ShardAction::Close(conn) if self.shard.is_aborted(conn) => self.sockets.close_now(conn),
             ShardAction::Close(conn) => {
                 self.sockets.close(conn, now.ms);
                 self.flush(ring, conn);
@@ -530,7 +526,7 @@ impl ShardDriver {
             ShardAction::Resume(conn) => self.sockets.resume(conn),
             ShardAction::FourLetter(conn, word, argument) => {
                 self.sockets.on_four_letter_command(conn);
-                let address = self.machine.address_of(conn);
+                let address = self.shard.address_of(conn);
                 let query = FourLetterRequest {
                     asker: FourLetterRequester::Client {
                         core: self.channels.core,
@@ -544,7 +540,7 @@ impl ShardDriver {
                 let _ = self.channels.queries.send(query);
             }
             ShardAction::Kerberos(conn) => {
-                let token = self.machine.kerberos_token(conn);
+                let token = self.shard.kerberos_token(conn);
                 let to = self
                     .channels
                     .kerberos
@@ -559,8 +555,8 @@ impl ShardDriver {
     /// that has sent everything.
     fn flush(&mut self, ring: &mut IoRing, conn: ConnId) {
         if self.sockets.may_send(conn) {
-            let mut output = self.machine.take_output(conn);
-            let last = self.sockets.is_flushing(conn) && !self.machine.has_output(conn);
+            let mut output = self.shard.take_output(conn);
+            let last = self.sockets.is_flushing(conn) && !self.shard.has_output(conn);
             if !self.tls.is_plain(conn) {
                 output = self.tls.seal(conn, output, last);
             }
@@ -573,7 +569,7 @@ impl ShardDriver {
     }
 
     fn on_socket_closed(&mut self, closed: ClosedSocket) {
-        self.machine.closed(closed.conn);
+        self.shard.closed(closed.conn);
         self.tls.remove(closed.conn);
         self.exchanges.remove(closed.conn);
         self.channels
@@ -584,13 +580,13 @@ impl ShardDriver {
 
     /// Returns how long this shard may sleep, in ms.
     pub(crate) fn idle_ms(&self, now: Uptime) -> u64 {
-        if self.tls.are_waiting() || self.machine.has_more() {
+        if self.tls.are_waiting() || self.shard.has_more() {
             return 0;
         }
         if self.stuck || self.draining_since_ms.is_some() {
             return RETRY_MS;
         }
-        let wake_ms = self.machine.wake_ms().unwrap_or(u64::MAX);
+        let wake_ms = self.shard.wake_ms().unwrap_or(u64::MAX);
         wake_ms.min(self.next_tick_ms).saturating_sub(now.ms)
     }
 
@@ -599,23 +595,23 @@ impl ShardDriver {
     /// Executes the command's side effects and returns this core's report.
     pub(crate) fn report(&mut self, word: [u8; 4], now: ClockReading) -> CoreReport {
         match &word {
-            b"srst" => self.machine.reset_stats(),
-            b"crst" => self.machine.reset_conn_stats(),
+            b"srst" => self.shard.reset_stats(),
+            b"crst" => self.shard.reset_conn_stats(),
             _ => {}
         }
-        let mut report = report::of(self.channels.core, &self.machine, &self.tls, word, now);
+        let mut report = report::of(self.channels.core, &self.shard, &self.tls, word, now);
         if word == TAKE {
-            (report.samples, report.slowest) = self.machine.take_samples();
+            (report.samples, report.slowest) = self.shard.take_samples();
         }
         report
     }
 }
 
 /// Passes the output of the TLS layer to the state machine.
-fn deliver(machine: &mut Shard, conn: ConnId, opened: TlsInput<'_>) {
+fn deliver(shard: &mut Shard, conn: ConnId, opened: TlsInput<'_>) {
     match opened {
         TlsInput::Text([]) => {}
-        TlsInput::Text(text) => machine.receive(conn, text),
-        TlsInput::Failed(failed) => machine.on_tls_error(conn, &failed),
+        TlsInput::Text(text) => shard.receive(conn, text),
+        TlsInput::Failed(failed) => shard.on_tls_error(conn, &failed),
     }
 }

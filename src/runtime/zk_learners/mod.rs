@@ -252,7 +252,9 @@ impl ZkLearnerDriver {
         self.apply_effects();
         if self.draining && self.machine.has_answered() {
             self.draining = false;
-            self.ends.server.post_pipeline(PipelineMessage::Answered);
+            self.ends
+                .server
+                .post_pipeline(PipelineMessage::ShardDrained);
         }
         now
     }

@@ -174,7 +174,7 @@ impl InvariantChecker {
             // Requests from an earlier sync attempt may still be queued behind a slow disk.
             "too many forwarded requests are queued",
             // The peer connected before the ensemble changed version.
-            "peer does not support the ensemble's protocol version",
+            "peer does not support the ensemble's data format",
         ];
         // After a faulty peer has raised the epoch this far, a server with a new disk has to wait
         // until it is plausible.

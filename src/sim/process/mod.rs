@@ -39,8 +39,8 @@ use falconer_zab::message::EncodedPeerMessage;
 use falconer_zab::peer::{PeerAddress, Roster};
 use memory::SmallPool;
 use settings::{
-    HASH_SEED, SCRUB_INTERVAL_MS, TICK_MS, feed_config, log_config, node_config, pipeline_config,
-    replica_config, roster,
+    HASH_SEED, SCRUB_INTERVAL_MS, TICK_MS, feed_config, log_config, pipeline_config, roster,
+    sequencer_config, shard_config,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -64,8 +64,8 @@ pub(crate) enum ProcessEffect {
     /// This snapshot replaced the log.
     Installed(SnapshotPointer),
     /// The disk has lost acknowledged writes and must be quarantined.
-    SetAside,
-    StartAgain,
+    Quarantine,
+    Restart,
     /// Bytes for a client. `close` closes the connection after them.
     Client {
         shard: usize,
@@ -89,7 +89,7 @@ pub(crate) struct PendingLogWrite {
 pub(crate) enum ThreadNotice {
     Done(TaskResult),
     Evicted,
-    Answered,
+    ShardDrained,
     Swapped,
 }
 
@@ -102,7 +102,7 @@ pub(crate) struct SimThread {
 }
 
 pub(crate) struct SimShard {
-    pub replica: Shard,
+    pub shard: Shard,
     /// Number of batches of `published` that this shard has applied.
     applied: usize,
     /// Number of further batches for which the pipeline has not woken it.
@@ -239,7 +239,7 @@ impl SimProcess {
         let feed = Arc::new(FeedHub::new(feed_config(settings)));
         let lease = Arc::<ServerLease>::default();
         let load_permit = LoadPermit::default();
-        let shard_config = replica_config(settings, boot);
+        let common_config = shard_config(settings, boot);
         let pool = settings.client_room_bytes.map(SmallPool::new);
         let budgets = pool.clone().map(SmallPool::budgets);
         let build_shard = |k: usize| {
@@ -247,7 +247,7 @@ impl SimProcess {
                 shard: k as u16,
                 watch_replay: settings.has_consumers && k + 1 == settings.shards,
                 write_lookups: pipeline_config.apply_stage.has_core,
-                ..shard_config.clone()
+                ..common_config.clone()
             };
             let shared = ShardShared {
                 budgets: budgets.clone().unwrap_or_default(),
@@ -257,7 +257,7 @@ impl SimProcess {
             Shard::new(config, tree.view().clone(), shared)
         };
         let shard = |k| SimShard {
-            replica: build_shard(k),
+            shard: build_shard(k),
             applied: 0,
             slept_through: 0,
             responses: VecDeque::new(),
@@ -294,7 +294,7 @@ impl SimProcess {
         };
         let parts = PipelineParts {
             config: pipeline_config,
-            sequencer: node_config(settings, boot, known.clone()),
+            sequencer: sequencer_config(settings, boot, known.clone()),
             log: log_config(settings),
             integrity: checks,
             recovered: found,
@@ -372,21 +372,21 @@ impl SimProcess {
     /// transactions.
     fn hear(&mut self, k: usize, now_ms: u64, mut applied: impl FnMut(&TreeView)) {
         if let Some(pool) = &self.pool {
-            pool.measure(self.shards.iter().map(|shard| &shard.replica));
+            pool.measure(self.shards.iter().map(|host| &host.shard));
         }
 
-        let shard = &mut self.shards[k];
-        shard.replica.begin_iteration(now_ms * 1000);
-        while let Some(message) = shard.responses.pop_front() {
+        let host = &mut self.shards[k];
+        host.shard.begin_iteration(now_ms * 1000);
+        while let Some(message) = host.responses.pop_front() {
             // The response may release a read that sets a watch.
-            shard.slept_through = 0;
-            shard.replica.on_sequencer_message(message);
+            host.slept_through = 0;
+            host.shard.on_sequencer_message(message);
         }
-        while let Some(committed) = self.published.get(shard.applied) {
-            let events = (shard.slept_through > 0).then(|| shard.replica.report().events);
-            let is_last = self.published.get(shard.applied + 1).is_none();
-            shard.replica.apply_in_sequence(committed, is_last);
-            if events.is_some_and(|events| events != shard.replica.report().events) {
+        while let Some(committed) = self.published.get(host.applied) {
+            let events = (host.slept_through > 0).then(|| host.shard.report().events);
+            let is_last = self.published.get(host.applied + 1).is_none();
+            host.shard.apply_in_sequence(committed, is_last);
+            if events.is_some_and(|events| events != host.shard.report().events) {
                 violated(
                     "W8",
                     format_args!(
@@ -395,8 +395,8 @@ impl SimProcess {
                     ),
                 );
             }
-            shard.slept_through = shard.slept_through.saturating_sub(1);
-            shard.applied += 1;
+            host.slept_through = host.slept_through.saturating_sub(1);
+            host.applied += 1;
             applied(committed.view());
         }
     }
@@ -406,7 +406,7 @@ impl SimProcess {
         let applied = self
             .shards
             .iter()
-            .map(|shard| shard.applied)
+            .map(|host| host.applied)
             .min()
             .expect("a server has a shard");
         let unshared = self
@@ -416,26 +416,26 @@ impl SimProcess {
         for batch in unshared {
             self.pipeline.recycle(batch);
         }
-        for shard in &mut self.shards {
-            shard.applied -= applied;
+        for host in &mut self.shards {
+            host.applied -= applied;
         }
     }
 
     /// Whether shard `k` has pending input.
     pub(crate) fn has_pending(&self, k: usize) -> bool {
-        let shard = &self.shards[k];
-        shard.applied < self.published.len()
-            || !shard.responses.is_empty()
-            || !shard.orders.is_empty()
+        let host = &self.shards[k];
+        host.applied < self.published.len()
+            || !host.responses.is_empty()
+            || !host.orders.is_empty()
             || self.has_reads(k)
     }
 
     /// Whether shard `k` waits for a background read, or has consumers to serve.
     fn has_reads(&self, k: usize) -> bool {
-        let shard = &self.shards[k];
-        shard.long_read.is_some()
-            || shard.archive_read.is_some()
-            || (self.archive.is_some() && shard.replica.has_more())
+        let host = &self.shards[k];
+        host.long_read.is_some()
+            || host.archive_read.is_some()
+            || (self.archive.is_some() && host.shard.has_more())
     }
 
     /// Runs one loop iteration of a shard. Returns true if the pipeline has new input.
@@ -449,21 +449,20 @@ impl SimProcess {
         while let Some(order) = self.shards[k].orders.pop_front() {
             self.obey(k, order);
         }
-        let shard = &mut self.shards[k];
-        while let Some((conn, bytes)) = shard.inbox.pop_front() {
-            shard.replica.receive(conn, &bytes);
+        let host = &mut self.shards[k];
+        while let Some((conn, bytes)) = host.inbox.pop_front() {
+            host.shard.receive(conn, &bytes);
         }
-        if let Some(read) = shard.long_read.take() {
-            shard.replica.long_reply(read.answer());
+        if let Some(read) = host.long_read.take() {
+            host.shard.long_reply(read.answer());
         }
-        if let Some((read, archive)) = shard.archive_read.take().zip(self.archive.as_mut()) {
-            shard
-                .replica
+        if let Some((read, archive)) = host.archive_read.take().zip(self.archive.as_mut()) {
+            host.shard
                 .archive_reply(archive.read(&self.pipeline, HASH_SEED, read, now_ms));
         }
-        if now_ms >= shard.next_tick_ms {
-            shard.next_tick_ms = now_ms + TICK_MS;
-            shard.replica.tick();
+        if now_ms >= host.next_tick_ms {
+            host.next_tick_ms = now_ms + TICK_MS;
+            host.shard.tick();
             if let Some(archive) = &mut self.archive {
                 archive.tick(now_ms);
             }
@@ -476,30 +475,30 @@ impl SimProcess {
     }
 
     fn obey(&mut self, k: usize, order: CoreControl) {
-        let shard = &mut self.shards[k];
+        let host = &mut self.shards[k];
         match order {
             CoreControl::Evict => {
-                shard.replica.evict();
+                host.shard.evict();
                 self.notices.push_back(ThreadNotice::Evicted);
             }
             CoreControl::Leave => {
-                shard.parting = true;
-                shard.replica.leave();
+                host.parting = true;
+                host.shard.leave();
             }
             CoreControl::Swap(view) => {
-                shard.replica.replace_state(view);
+                host.shard.replace_state(view);
                 self.notices.push_back(ThreadNotice::Swapped);
             }
         }
     }
 
     fn act(&mut self, k: usize) {
-        let shard = &mut self.shards[k];
+        let host = &mut self.shards[k];
         let requests = &mut self.requests[k];
-        shard.submit(requests);
-        shard.replica.resume();
-        shard.submit(requests);
-        while let Some(action) = shard.replica.next_action() {
+        host.submit(requests);
+        host.shard.resume();
+        host.submit(requests);
+        while let Some(action) = host.shard.next_action() {
             let (conn, close) = match action {
                 ShardAction::Flush(conn) => (conn, false),
                 ShardAction::Close(conn) => (conn, true),
@@ -508,13 +507,13 @@ impl SimProcess {
                 | ShardAction::FourLetter(..)
                 | ShardAction::Kerberos(_) => continue,
             };
-            if close && shard.replica.has_lost_lease(conn) {
+            if close && host.shard.has_lost_lease(conn) {
                 self.lease_closes.push((k, conn));
             }
             let bytes = if close {
-                shard.replica.take_last_output(conn)
+                host.shard.take_last_output(conn)
             } else {
-                shard.replica.take_output(conn)
+                host.shard.take_output(conn)
             };
             self.outs.push(ProcessEffect::Client {
                 shard: k,
@@ -522,23 +521,21 @@ impl SimProcess {
                 bytes: bytes.clone(),
                 close,
             });
-            shard.replica.sent(conn, bytes);
+            host.shard.sent(conn, bytes);
             if close {
-                shard.replica.closed(conn);
+                host.shard.closed(conn);
             }
-            shard.submit(requests);
+            host.submit(requests);
         }
-        shard.long_read = shard
+        host.long_read = host
             .long_read
             .take()
-            .or_else(|| shard.replica.next_long_read());
-        shard.archive_read = shard
-            .archive_read
-            .or_else(|| shard.replica.next_archive_read());
-        if shard.replica.conns().next().is_none() && std::mem::take(&mut shard.parting) {
-            self.notices.push_back(ThreadNotice::Answered);
+            .or_else(|| host.shard.next_long_read());
+        host.archive_read = host.archive_read.or_else(|| host.shard.next_archive_read());
+        if host.shard.conns().next().is_none() && std::mem::take(&mut host.parting) {
+            self.notices.push_back(ThreadNotice::ShardDrained);
         }
-        shard.replica.check_accounts();
+        host.shard.check_accounts();
     }
 
     // ---- the pipeline
@@ -550,7 +547,7 @@ impl SimProcess {
             match notice {
                 ThreadNotice::Done(done) => self.pipeline.on_task_done(done, now),
                 ThreadNotice::Evicted => self.pipeline.evicted(),
-                ThreadNotice::Answered => self.pipeline.answered(now),
+                ThreadNotice::ShardDrained => self.pipeline.on_shard_drained(now),
                 ThreadNotice::Swapped => self.pipeline.swapped(now),
             }
             self.carry_out();
@@ -629,13 +626,13 @@ impl SimProcess {
                         .tasks
                         .push_back(task);
                 }
-                PipelineEffect::TellAll(order) => {
-                    for shard in &mut self.shards {
-                        shard.orders.push_back(order.clone());
+                PipelineEffect::Broadcast(order) => {
+                    for host in &mut self.shards {
+                        host.orders.push_back(order.clone());
                     }
                 }
-                PipelineEffect::SetAside => self.outs.push(ProcessEffect::SetAside),
-                PipelineEffect::StartAgain => {
+                PipelineEffect::Quarantine => self.outs.push(ProcessEffect::Quarantine),
+                PipelineEffect::Restart => {
                     let snapshot = self.pipeline.journal().superblock().snapshot;
                     if let Some(pointer) = snapshot.filter(|_| self.pipeline.is_installing()) {
                         falconer_wire::mark!("server restarts to load a peer snapshot");
@@ -643,7 +640,7 @@ impl SimProcess {
                     } else {
                         falconer_wire::mark!("corrupt log repaired");
                     }
-                    self.outs.push(ProcessEffect::StartAgain);
+                    self.outs.push(ProcessEffect::Restart);
                 }
                 PipelineEffect::Fatal(failure) => self.die(&failure),
             }
@@ -657,25 +654,25 @@ impl SimProcess {
         }
         while let Some(message) = self.pipeline.next_shard_message() {
             match message {
-                ShardMessage::Answer { shard, message } => self.shards[usize::from(*shard)]
+                ShardMessage::Sequencer { shard, message } => self.shards[usize::from(*shard)]
                     .responses
                     .push_back(*message),
                 ShardMessage::Batch(committed) => {
                     let slowest = self
                         .shards
                         .iter()
-                        .map(|shard| shard.applied)
+                        .map(|host| host.applied)
                         .min()
                         .expect("a server has a shard");
                     if self.published.len() - slowest >= self.ring_slots {
                         return;
                     }
                     let mut probes = BatchProbes::new(committed);
-                    for shard in &mut self.shards {
-                        let is_asleep = shard.applied + shard.slept_through == self.published.len()
-                            && shard.has_only_watches();
-                        shard.slept_through += usize::from(
-                            is_asleep && !probes.may_fire(shard.replica.watches().filter()),
+                    for host in &mut self.shards {
+                        let is_asleep = host.applied + host.slept_through == self.published.len()
+                            && host.has_only_watches();
+                        host.slept_through += usize::from(
+                            is_asleep && !probes.may_fire(host.shard.watches().filter()),
                         );
                     }
                     self.published.push(committed.clone());
@@ -689,15 +686,15 @@ impl SimProcess {
 impl SimShard {
     /// Whether nothing but a watch can make a batch matter to this shard.
     fn has_only_watches(&self) -> bool {
-        !self.replica.has_event_backlog()
-            && !self.replica.awaits_any_commit()
-            && self.replica.conns().all(|conn| conn.pending.is_empty())
+        !self.shard.has_event_backlog()
+            && !self.shard.awaits_any_commit()
+            && self.shard.conns().all(|conn| conn.pending.is_empty())
     }
 
     /// Moves the shard's submitted requests into the ring, record by record.
     fn submit(&mut self, ring: &mut VecDeque<Vec<u8>>) {
-        while self.replica.has_submits() {
-            let submits = std::mem::take(self.replica.submits());
+        while self.shard.has_submits() {
+            let submits = std::mem::take(self.shard.submits());
             let mut rest = &submits[..];
             while let Some((record, behind)) = next_record(rest) {
                 ring.push_back(record.to_vec());

@@ -140,7 +140,7 @@ pub(super) fn pipeline_config(settings: &ProcessSettings, boot: u32) -> Pipeline
         boot,
         server: settings.server,
         cores: settings.shards,
-        alone: settings.members.is_none(),
+        is_standalone: settings.members.is_none(),
         tick_ms: TICK_MS,
         hash_seed: HASH_SEED,
         large_step_nodes: settings.offloads.then_some(1),
@@ -195,7 +195,7 @@ pub(super) fn log_config(settings: &ProcessSettings) -> LogConfig {
     }
 }
 
-pub(super) fn replica_config(settings: &ProcessSettings, boot: u32) -> ShardConfig {
+pub(super) fn shard_config(settings: &ProcessSettings, boot: u32) -> ShardConfig {
     let alone = settings.members.is_none();
     let ProcessSettings {
         server,
@@ -248,7 +248,7 @@ fn zab_config(settings: &ProcessSettings, boot: u32, members: &MembersConfig) ->
         seed: settings.seed ^ u64::from(boot),
         election_timeout_ms,
         heartbeat_ms: election_timeout_ms / 6,
-        remember_every_ms: if settings.takes_notes { 150 } else { 10_000 },
+        persist_watermarks_ms: if settings.takes_notes { 150 } else { 10_000 },
         join_stall_ms: 2 * settings.sync_limit_ms,
         ack_stall_ms: settings.sync_limit_ms,
         relays: settings.relays,
@@ -279,7 +279,7 @@ fn zab_config(settings: &ProcessSettings, boot: u32, members: &MembersConfig) ->
     }
 }
 
-pub(super) fn node_config(
+pub(super) fn sequencer_config(
     settings: &ProcessSettings,
     boot: u32,
     known: Option<Members>,

@@ -147,7 +147,7 @@ impl World {
         let peer = "127.0.0.1:1000".parse().expect("an address");
         let Some(conn) =
             process.shards[shard]
-                .replica
+                .shard
                 .accept(peer, ConnectionCounts::default(), entropy)
         else {
             return;
@@ -323,7 +323,7 @@ impl World {
             .filter(|p| p.incarnation == incarnation)
         {
             process.shards[shard].inbox.retain(|(c, _)| *c != conn);
-            process.shards[shard].replica.closed(conn);
+            process.shards[shard].shard.closed(conn);
         }
         self.hang_up(client);
     }
@@ -365,7 +365,7 @@ impl World {
                 continue;
             };
             // The run may end while the shard is still matching the changes of a large transaction.
-            let shard = &process.shards[link.shard].replica;
+            let shard = &process.shards[link.shard].shard;
             if let Some(name) = slot.client.link().filter(|_| !shard.has_more()) {
                 self.checker.caught_up(name, shard.applied());
             }

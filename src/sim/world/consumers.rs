@@ -53,7 +53,7 @@ impl World {
                 {
                     Some(mut process) => {
                         if is_gone {
-                            process.shards[shard].replica.closed(conn);
+                            process.shards[shard].shard.closed(conn);
                         } else if !bytes.is_empty() {
                             process.shards[shard].inbox.push_back((conn, bytes));
                             self.wake_shard(&mut process, server, shard, 100);
@@ -101,7 +101,7 @@ impl World {
         let entropy = u128::from(self.rng.roll()).to_be_bytes();
         let Some(conn) =
             process.shards[shard]
-                .replica
+                .shard
                 .accept(peer, ConnectionCounts::default(), entropy)
         else {
             return;
@@ -146,7 +146,7 @@ impl World {
         else {
             return;
         };
-        let applied = process.shards[place.2].replica.state().applied();
+        let applied = process.shards[place.2].shard.state().applied();
         let context = ConsumerContext {
             now_ms,
             applied,

@@ -69,8 +69,8 @@ impl World {
                     self.shard_sends(server, incarnation, shard, conn, &bytes, close);
                     self.consumer_receives((server, incarnation, shard, conn), &bytes, close);
                 }
-                ProcessEffect::SetAside => return self.quarantine(server),
-                ProcessEffect::StartAgain => return self.crash(server, false, 1000),
+                ProcessEffect::Quarantine => return self.quarantine(server),
+                ProcessEffect::Restart => return self.crash(server, false, 1000),
                 ProcessEffect::Died => return self.crash(server, false, 100_000),
             }
         }
@@ -287,7 +287,7 @@ impl World {
                     return;
                 };
                 thread.busy = false;
-                thread.worker.piece_bytes = *world.rng.pick(&SNAPSHOT_CHUNKS);
+                thread.worker.chunk_bytes = *world.rng.pick(&SNAPSHOT_CHUNKS);
                 let roll = world.rng.roll();
                 let machine = world.machines.get_mut(&server).expect("the machine exists");
                 let fails = lane == TaskLane::Journal && std::mem::take(&mut machine.fail_next_job);
@@ -298,7 +298,7 @@ impl World {
                     );
                 }
                 // A repair that runs out of something ends the process, which then starts again.
-                let is_exempt = fails || matches!(task, BackgroundTask::Fill { .. });
+                let is_exempt = fails || matches!(task, BackgroundTask::WriteRepairBatches { .. });
                 match if is_exempt {
                     thread.worker.run(task)
                 } else {

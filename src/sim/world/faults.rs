@@ -803,7 +803,7 @@ impl World {
             Err(error) => panic!("B2: server {server} does not start: {error}"),
         };
         if let Some(preload) = preload {
-            preload.assert_becomes(process.shards[0].replica.state(), &machine.disk, &found);
+            preload.assert_becomes(process.shards[0].shard.state(), &machine.disk, &found);
         }
         machine.run = found.run();
         machine.next_incarnation += 1;
@@ -825,7 +825,7 @@ impl World {
         }
         self.invariants.has_disk(server, found.superblock.disk_id);
         for shard in process.shards.iter().filter(|_| is_current) {
-            self.agree(server, shard.replica.state());
+            self.agree(server, shard.shard.state());
         }
         for shard in 0..process.shards.len() {
             self.wake_shard(&mut process, server, shard, 10);

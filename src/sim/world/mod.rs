@@ -217,7 +217,7 @@ pub struct World {
     /// No fault is active, so sessions must survive and the leader must not change.
     quiet: bool,
     digests: BTreeMap<Zxid, u128>,
-    /// The newest protocol version that any leader has used.
+    /// The newest data format that any leader has used.
     version_led: u16,
     /// Checksums of the counts in Keeper's `cversion`, by zxid.
     child_sets: BTreeMap<Zxid, u64>,
@@ -592,7 +592,7 @@ impl World {
             }
             let now_ms = world.clock_ms(server);
             let events = process.shard_turn(shard, now_ms, |state| world.agree(server, state));
-            let astray = process.shards[shard].replica.report().answers_astray;
+            let astray = process.shards[shard].shard.report().answers_astray;
             assert_eq!(
                 astray, 0,
                 "E2: shard {shard} of server {server} receives unexpected responses"

@@ -66,7 +66,7 @@ impl World {
         }
     }
 
-    /// Returns the newest protocol version that `server` supports.
+    /// Returns the newest data format that `server` supports.
     pub(super) fn reads(&self, server: u16) -> u16 {
         let machine = &self.machines[&server];
         machine
@@ -84,7 +84,7 @@ impl World {
         }
     }
 
-    /// Returns the protocol version that `server` has persisted for its ensemble, or the oldest if
+    /// Returns the data format that `server` has persisted for its ensemble, or the oldest if
     /// it is down.
     pub(super) fn uses(&self, server: u16) -> u16 {
         self.machines[&server]

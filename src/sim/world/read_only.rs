@@ -28,7 +28,7 @@ impl World {
             return;
         };
         let incarnation = process.incarnation;
-        let shard = &mut process.shards[0].replica;
+        let shard = &mut process.shards[0].shard;
         // The previous visitor has stayed connected.
         if let Some((_, conn)) = self
             .visitors

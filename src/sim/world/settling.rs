@@ -115,11 +115,11 @@ impl World {
                 )
             })
         };
-        let nodes = self
+        let sequencers = self
             .machines
             .values()
             .filter_map(|machine| Some(machine.process.as_ref()?.pipeline.sequencer()));
-        nodes
+        sequencers
             .filter(|sequencer| sequencer.is_repairing())
             .all(|sequencer| sequencer.missing().is_some_and(|missing| !has(missing)))
     }
@@ -191,8 +191,8 @@ impl World {
             .values()
             .filter_map(|m| m.process.as_ref())
             .flat_map(|p| &p.shards);
-        for s in shards.filter(|s| s.replica.applied() == last) {
-            self.checker.same_state(s.replica.state());
+        for s in shards.filter(|s| s.shard.applied() == last) {
+            self.checker.same_state(s.shard.state());
         }
         if self.plan.seed.is_multiple_of(LEAVING_SEEDS) {
             self.close_all_sessions();
@@ -260,7 +260,7 @@ impl World {
             m.process.as_ref().is_some_and(|p| {
                 p.pipeline.sequencer().serves()
                     && !p.stops
-                    && p.shards.iter().all(|s| s.replica.applied() == last)
+                    && p.shards.iter().all(|s| s.shard.applied() == last)
             })
         };
         let mut in_use = self.machines.iter().filter(|(_, machine)| !machine.is_off);
@@ -280,7 +280,7 @@ impl World {
                 let applied: Vec<String> = p
                     .shards
                     .iter()
-                    .map(|s| s.replica.applied().to_string())
+                    .map(|s| s.shard.applied().to_string())
                     .collect();
                 let standing = p.pipeline.sequencer().role_status();
                 let serves = p.pipeline.sequencer().serves();

@@ -34,7 +34,7 @@ const RARE: &[&str] = &[
     "observer leaves its relay",
     "observer replicates from a relay",
     "peer snapshot installed",
-    "protocol version upgraded",
+    "data format upgraded",
     "read error at startup",
     "batch applied before the follower logs it",
     "batches applied while recovery scans the log",

@@ -27,7 +27,7 @@ use std::sync::Arc;
 struct TestMember {
     sequencer: Sequencer,
     state: TreeState,
-    route: u32,
+    generation: u32,
     answers: Vec<(ConnId, SequencerResponse)>,
 }
 
@@ -90,7 +90,7 @@ impl TestEnsemble {
                 TestMember {
                     sequencer,
                     state: TreeState::new(false),
-                    route: 0,
+                    generation: 0,
                     answers: Vec::new(),
                 },
             )
@@ -176,20 +176,20 @@ impl TestEnsemble {
         let TestMember {
             sequencer,
             state,
-            route,
+            generation,
             answers,
         } = self.members.get_mut(&id).unwrap();
         match effect {
             SequencerEffect::Publish(batch) => drop(CommittedBatch::new(state, batch, 1, id)),
-            SequencerEffect::Down {
-                message: FromSequencer::Route { number, .. },
+            SequencerEffect::ToShard {
+                message: FromSequencer::LeaderGeneration { number, .. },
                 ..
-            } => *route = number,
-            SequencerEffect::Down {
-                message: FromSequencer::Answer { conn, what, .. },
+            } => *generation = number,
+            SequencerEffect::ToShard {
+                message: FromSequencer::Response { conn, what, .. },
                 ..
             } => answers.push((conn, what)),
-            SequencerEffect::Down {
+            SequencerEffect::ToShard {
                 message:
                     FromSequencer::Left { .. }
                     | FromSequencer::Quorum { .. }
@@ -216,7 +216,9 @@ impl TestEnsemble {
                     )
                     .expect("a message");
             }
-            SequencerEffect::Replication(ZabEffect::Send { .. } | ZabEffect::Remember(_))
+            SequencerEffect::Replication(
+                ZabEffect::Send { .. } | ZabEffect::StoreWatermarks(_),
+            )
             | SequencerEffect::Members(_) => {}
             SequencerEffect::Replication(_) => {
                 unreachable!("no server lags or has a divergent log")
@@ -236,11 +238,11 @@ impl TestEnsemble {
         let ids = identity.map(encoded);
         let member = self.members.get_mut(&requester.server).unwrap();
         let sequence = requester.requests;
-        let route = member.route;
+        let generation = member.generation;
         let submit = SubmitRequest {
             conn: requester.conn,
             sequence,
-            route,
+            generation,
             opcode: op,
             session,
             local: None,
@@ -463,7 +465,7 @@ fn a_late_request_does_not_recreate_a_session() {
         let submit = SubmitRequest {
             conn: client.conn,
             sequence: 9,
-            route: 0,
+            generation: 0,
             opcode: late.opcode(),
             session,
             local,
@@ -569,13 +571,13 @@ fn a_local_session_moves_during_its_upgrade() {
     let TestMember {
         sequencer,
         state,
-        route,
+        generation,
         ..
     } = ensemble.members.get_mut(&3).unwrap();
     let submit = SubmitRequest {
         conn: old.conn,
         sequence: 1,
-        route: *route,
+        generation: *generation,
         opcode: 0,
         session,
         local: None,

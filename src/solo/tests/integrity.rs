@@ -53,7 +53,7 @@ fn scrub(server: &mut SoloServer) -> bool {
         std::iter::from_fn(|| server.pipeline.next_effect()).collect();
     effects
         .iter()
-        .any(|effect| matches!(effect, PipelineEffect::TellAll(CoreControl::Evict)))
+        .any(|effect| matches!(effect, PipelineEffect::Broadcast(CoreControl::Evict)))
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn a_snapshot_of_a_corrupt_tree_is_neither_kept_nor_accepted() {
     SnapshotEncoder::new(view).write(usize::MAX, &mut records);
     file.push(&records).unwrap();
     let pointer = file.finish().unwrap();
-    let store = BackgroundTask::StorePiece {
+    let store = BackgroundTask::StoreChunk {
         pointer,
         cluster: 1,
         offset: 0,
@@ -146,7 +146,7 @@ fn a_snapshot_of_a_corrupt_tree_is_neither_kept_nor_accepted() {
     };
     assert!(matches!(
         LaneWorker::new(&own).run(verify),
-        Ok(TaskResult::PieceStored { end: None, .. })
+        Ok(TaskResult::ChunkStored { end: None, .. })
     ));
     assert!(own.list().unwrap().is_empty());
 }

@@ -135,7 +135,7 @@ fn without_a_leader_handshakes_fail_and_commands_are_answered() {
     server.shards[0].receive(operator.conn, b"ruok");
     server.act();
     assert_eq!(server.take_received(operator), b"imok");
-    server.shards[0].on_sequencer_message(FromSequencer::Route {
+    server.shards[0].on_sequencer_message(FromSequencer::LeaderGeneration {
         number: 0,
         open: true,
     });
@@ -254,7 +254,7 @@ fn without_a_leader_read_only_clients_are_served() {
     }
     assert!(server.is_closed(silent) && !server.is_closed(reader));
     // Once there is a leader, read-only clients are disconnected so that they get global sessions.
-    server.shards[0].on_sequencer_message(FromSequencer::Route {
+    server.shards[0].on_sequencer_message(FromSequencer::LeaderGeneration {
         number: 0,
         open: true,
     });

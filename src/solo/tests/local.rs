@@ -21,7 +21,7 @@ fn server(upgrading: bool) -> SoloServer {
     });
     // The sequencer is the leader but has not notified the shards.
     for shard in &mut server.shards {
-        shard.on_sequencer_message(FromSequencer::Route {
+        shard.on_sequencer_message(FromSequencer::LeaderGeneration {
             number: 0,
             open: true,
         })

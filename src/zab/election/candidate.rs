@@ -70,7 +70,7 @@ impl CandidateState {
             cx.begin_history(true);
         }
         let member = cx.disk.is_member() || kind.is_first();
-        let version = cx.next_version(kind.is_first());
+        let version = cx.next_data_format(kind.is_first());
         cx.start_promise(EpochPromise {
             epoch: *epoch,
             to: u64::from(cx.me()),

@@ -42,7 +42,7 @@ pub(super) struct EpochRequest {
     pub last: LogPosition,
     /// The sender's membership version.
     pub members: Zxid,
-    /// The protocol version of the epoch.
+    /// The data format of the epoch.
     pub version: u16,
 }
 
@@ -257,7 +257,7 @@ impl ZabRole {
 
         // This server would log records that it cannot read after a restart (V1).
         if !cx.supports(version) {
-            return cx.disconnect(peer, "epoch uses an unsupported protocol version");
+            return cx.disconnect(peer, "epoch uses an unsupported data format");
         }
 
         if self
@@ -616,7 +616,7 @@ impl ZabContext {
                 cluster,
                 last,
                 members,
-                version: self.version(),
+                version: self.data_format(),
             },
         );
     }

@@ -329,7 +329,7 @@ impl FollowerState {
 
     fn promise_epoch(&mut self, cx: &mut ZabContext, request: EpochRequest) {
         let member = cx.disk.is_member() || request.kind.is_first();
-        let version = request.version.max(cx.version());
+        let version = request.version.max(cx.data_format());
         let promise = EpochPromise {
             epoch: self.epoch,
             to: u64::from(self.leader),

@@ -188,7 +188,7 @@ impl FollowerState {
         let now_ms = cx.now_ms;
         let committed = cx.log.committed();
         let timeout_ms = cx.timeouts.write_ms(cx.now_ms);
-        let is_understood = cx.version() >= data_format::RELAYS;
+        let is_understood = cx.data_format() >= data_format::RELAYS;
         let relay = &mut self.relay;
         relay.behind_since_ms = if self.leader_commit > committed {
             relay.behind_since_ms.or(Some(now_ms))

@@ -163,7 +163,7 @@ impl LeaderState {
             return Some(next);
         }
 
-        self.renew_for_version(cx);
+        self.renew_for_data_format(cx);
         self.consider_leadership_transfer(cx);
 
         if cx.now_ms >= self.next_beat_ms {
@@ -558,9 +558,9 @@ impl LeaderState {
     }
 
     /// Renews the leader's epoch once every server supports a newer version.
-    fn renew_for_version(&mut self, cx: &ZabContext) {
-        if self.established && cx.next_version(false) > cx.version() {
-            falconer_wire::mark!("protocol version upgraded");
+    fn renew_for_data_format(&mut self, cx: &ZabContext) {
+        if self.established && cx.next_data_format(false) > cx.data_format() {
+            falconer_wire::mark!("data format upgraded");
             self.request_epoch_after(self.epoch);
         }
     }

@@ -83,7 +83,7 @@ declare_kinds! {
 
     Touch = 11, Sequencer, Urgent;
     Forward = 12, Sequencer, Bulk;
-    Answer = 13, Sequencer, Urgent;
+    Response = 13, Sequencer, Urgent;
     ServerList = 21, Sequencer, Bulk;
     MemoryLimits = 29, Sequencer, Bulk;
     LeaseRequest = 44, Sequencer, Urgent;

@@ -8,20 +8,20 @@ use crate::context::ZabContext;
 use falconer_wire::{data_format, mutant};
 
 impl ZabContext {
-    /// Returns the protocol version of the current epoch. Newer features are neither sent nor
+    /// Returns the data format of the current epoch. Newer features are neither sent nor
     /// logged.
-    pub(crate) fn version(&self) -> u16 {
+    pub(crate) fn data_format(&self) -> u16 {
         self.disk.promise().version
     }
 
-    /// Returns the protocol version for the next epoch. A member that is not connected blocks an
+    /// Returns the data format for the next epoch. A member that is not connected blocks an
     /// upgrade, except in the `first` epoch, when it has no data yet.
-    pub(crate) fn next_version(&self, first: bool) -> u16 {
+    pub(crate) fn next_data_format(&self, first: bool) -> u16 {
         let reads = |server| {
             if server == self.me() {
                 self.config.version
             } else {
-                self.outbox.version_of(server)
+                self.outbox.link_version(server)
             }
         };
         let common = self
@@ -59,18 +59,16 @@ impl ZabContext {
             .servers()
             .chain(self.outbox.peers())
             .filter(|server| *server != self.me());
-        self.version() >= version || others.all(|server| self.outbox.version_of(server) >= version)
+        self.data_format() >= version
+            || others.all(|server| self.outbox.link_version(server) >= version)
     }
 
     /// Disconnects peers that do not support the version that the ensemble has moved to since their
     /// handshake.
     pub(crate) fn disconnect_outdated_peers(&mut self) {
-        let is_older = |peer: &u16| self.outbox.version_of(*peer) < self.disk.promise().version;
+        let is_older = |peer: &u16| self.outbox.link_version(*peer) < self.disk.promise().version;
         for peer in self.outbox.peers().filter(is_older).collect::<Vec<_>>() {
-            self.disconnect(
-                peer,
-                "peer does not support the ensemble's protocol version",
-            );
+            self.disconnect(peer, "peer does not support the ensemble's data format");
         }
     }
 }

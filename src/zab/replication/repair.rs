@@ -128,7 +128,7 @@ impl LogRepair {
                 falconer_wire::mark!("log repair abandoned");
                 tracing::error!(error = %self.range, "cannot repair log: no peer has the corrupt range");
                 self.next_ms = u64::MAX;
-                cx.outbox.push(ZabEffect::SetAside);
+                cx.outbox.push(ZabEffect::Quarantine);
             }
             // A peer may have repaired its own log by the next round.
             None => self.refused = std::mem::take(&mut self.without),
@@ -141,7 +141,7 @@ impl LogRepair {
         let mut batches = std::mem::take(&mut self.batches);
         batches.reverse();
         tracing::info!(error = %self.range, "fetched the corrupt log range from peers");
-        cx.outbox.push(ZabEffect::Fill {
+        cx.outbox.push(ZabEffect::WriteRepairBatches {
             corrupt_range: self.range.clone(),
             batches,
         });
@@ -198,7 +198,8 @@ impl ZabContext {
     /// Handles a repair request. At most one per peer is in flight.
     pub(crate) fn on_repair_request(&mut self, peer: u16, missing: MissingBatch) {
         if self.finding_for.insert(peer) {
-            self.outbox.push(ZabEffect::Find { peer, missing });
+            self.outbox
+                .push(ZabEffect::FindRepairBatch { peer, missing });
         }
     }
 

@@ -38,7 +38,7 @@ fn a_newer_version_is_used_once_all_servers_support_it() {
     let versions = |net: &ZabTestNet| {
         net.servers
             .values()
-            .map(|server| server.zab.version())
+            .map(|server| server.zab.data_format())
             .collect::<Vec<_>>()
     };
     for behind in [4, 1] {

@@ -67,7 +67,7 @@ fn a_leader_answers_while_it_renews_its_epoch() {
     zab.renew_soon();
     zab.renew(now_ms);
     assert_eq!(zab.role_status(), RoleStatus::Looking);
-    assert_eq!(zab.answering_epoch(leader % 3 + 1), Some(epoch + 1));
+    assert_eq!(zab.responding_epoch(leader % 3 + 1), Some(epoch + 1));
     net.wait(500);
     assert_eq!(net.leader(), Some((leader, epoch + 1)));
 }

@@ -199,7 +199,7 @@ impl ZabTestNet {
             }
             ZabEffect::Truncate(to) => server.truncated.push(to),
             ZabEffect::Commit(batch) => server.published.push(batch.position().zxid),
-            ZabEffect::Feed { after, token } => {
+            ZabEffect::ReadBatches { after, token } => {
                 server.log_reads += 1;
                 let log: Vec<Batch> = server
                     .log
@@ -227,9 +227,9 @@ impl ZabTestNet {
             ZabEffect::ReadSnapshot { .. } | ZabEffect::WriteSnapshot { .. } => {
                 panic!("these tests use no snapshots")
             }
-            ZabEffect::SetAside => panic!("server {id} must not quarantine its disk"),
-            ZabEffect::Remember(_) => {}
-            ZabEffect::Find { .. } | ZabEffect::Fill { .. } => {
+            ZabEffect::Quarantine => panic!("server {id} must not quarantine its disk"),
+            ZabEffect::StoreWatermarks(_) => {}
+            ZabEffect::FindRepairBatch { .. } | ZabEffect::WriteRepairBatches { .. } => {
                 panic!("these tests have no corrupt logs")
             }
         }

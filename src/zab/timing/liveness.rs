@@ -104,7 +104,7 @@ impl ZabContext {
     /// Whether the ensemble takes large requests, and none was announced within the election
     /// timeout.
     pub(crate) fn may_announce_large_request(&self, now_ms: u64) -> bool {
-        self.version() >= data_format::LARGE_TRANSACTIONS
+        self.data_format() >= data_format::LARGE_TRANSACTIONS
             && now_ms >= self.activity.next_large_request_ms
     }
 

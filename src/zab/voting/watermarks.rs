@@ -283,7 +283,7 @@ impl ZabContext {
 
         if self.watermarks.disks != disks {
             self.watermarks.disks = disks;
-            self.outbox.push(ZabEffect::Remember(
+            self.outbox.push(ZabEffect::StoreWatermarks(
                 self.watermarks.disks.values().copied().collect(),
             ));
         }
@@ -325,7 +325,7 @@ impl ZabContext {
         if !std::mem::take(&mut self.watermarks.is_dirty) {
             return;
         }
-        self.watermarks.next_ms = self.now_ms + self.config.remember_every_ms;
+        self.watermarks.next_ms = self.now_ms + self.config.persist_watermarks_ms;
         let mut disks: Vec<AckWatermark> = self
             .watermarks
             .disks
@@ -335,7 +335,7 @@ impl ZabContext {
             .collect();
         // The superblock has room for `SEEN_MAX` entries, so voters go first.
         disks.sort_by_key(|seen| !self.voters.is_voter(seen.server));
-        self.outbox.push(ZabEffect::Remember(disks));
+        self.outbox.push(ZabEffect::StoreWatermarks(disks));
     }
 
     /// Applies the `Admit` records that are committed by now, and persists the result before a
@@ -459,7 +459,7 @@ impl ZabContext {
             %zxid,
             "data directory is retired: another one was admitted for this server id"
         );
-        self.outbox.push(ZabEffect::SetAside);
+        self.outbox.push(ZabEffect::Quarantine);
     }
 
     /// Returns the watermark of this disk if its log ends below it. It comes from a peer, or from a
@@ -494,7 +494,7 @@ impl ZabContext {
             expected = %seen.zxid,
             "data directory lacks acknowledged writes; replacing it"
         );
-        self.outbox.push(ZabEffect::SetAside);
+        self.outbox.push(ZabEffect::Quarantine);
         true
     }
 }

@@ -411,7 +411,7 @@ impl Server {
                 }
                 ZabEffect::Disconnect { peer, .. } => outputs.push(Output::Disconnect(peer)),
                 ZabEffect::Promise(promise) => self.next_promise = Some(promise),
-                ZabEffect::Remember(watermarks) => self.next_watermarks = Some(watermarks),
+                ZabEffect::StoreWatermarks(watermarks) => self.next_watermarks = Some(watermarks),
                 ZabEffect::Truncate(to) => {
                     let to = shared.logs.with_chain(to.chain);
                     outputs.push(Output::Truncates {
@@ -424,7 +424,7 @@ impl Server {
                 ZabEffect::Commit(batch) => outputs.push(Output::Commits(
                     shared.logs.with_chain(batch.position().chain),
                 )),
-                ZabEffect::Feed { after, token } => {
+                ZabEffect::ReadBatches { after, token } => {
                     let batches = shared
                         .logs
                         .batches(self.durable)
@@ -435,7 +435,7 @@ impl Server {
                         NOW_MS,
                     );
                 }
-                ZabEffect::SetAside => outputs.push(Output::Quarantine),
+                ZabEffect::Quarantine => outputs.push(Output::Quarantine),
                 ZabEffect::Change(RoleChange::Lead { epoch }) => {
                     outputs.push(Output::Leads(epoch, self.appended));
                     self.reconfig = self.reconfig.or(self
@@ -449,8 +449,8 @@ impl Server {
                 ZabEffect::Change(RoleChange::Follow { .. }) => {}
                 ZabEffect::ReadSnapshot { .. }
                 | ZabEffect::WriteSnapshot { .. }
-                | ZabEffect::Find { .. }
-                | ZabEffect::Fill { .. } => {
+                | ZabEffect::FindRepairBatch { .. }
+                | ZabEffect::WriteRepairBatches { .. } => {
                     unreachable!("logs are neither trimmed nor corrupt")
                 }
             }

@@ -116,10 +116,10 @@ impl Pipeline {
             .can_load_beside(self.tree.memory_bytes(), pointer.bytes)
         {
             // The journal has switched, so the next run loads only the new tree.
-            return self.effects.push_back(PipelineEffect::StartAgain);
+            return self.effects.push_back(PipelineEffect::Restart);
         }
         self.effects
-            .push_back(PipelineEffect::TellAll(CoreControl::Evict));
+            .push_back(PipelineEffect::Broadcast(CoreControl::Evict));
         let cluster = self.journal.superblock().cluster;
         let hash_seed = self.config.hash_seed;
         self.effects
@@ -176,7 +176,7 @@ impl Pipeline {
         self.feed
             .set_loaded_at(self.journal.superblock().cluster, position);
         self.effects
-            .push_back(PipelineEffect::TellAll(CoreControl::Swap(
+            .push_back(PipelineEffect::Broadcast(CoreControl::Swap(
                 self.tree.view().clone(),
             )));
     }

@@ -151,7 +151,10 @@ impl Pipeline {
             self.integrity.schedule.request();
             self.integrity.compare_soon();
         }
-        if !self.config.alone && self.integrity.is_comparison_due(now.ms) && self.is_in_service() {
+        if !self.config.is_standalone
+            && self.integrity.is_comparison_due(now.ms)
+            && self.is_in_service()
+        {
             let checks = &mut self.integrity;
             checks.compared_ms = now.ms;
             checks.is_comparison_requested = false;
@@ -339,7 +342,7 @@ impl Pipeline {
         self.integrity.stats.corruption = Some(corruption);
         self.cancel_snapshot();
         self.effects
-            .extend([CoreControl::Leave, CoreControl::Evict].map(PipelineEffect::TellAll));
+            .extend([CoreControl::Leave, CoreControl::Evict].map(PipelineEffect::Broadcast));
         self.stage = ShutdownStage::Leaving;
         self.sequencer.leave();
     }

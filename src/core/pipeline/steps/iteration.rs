@@ -50,7 +50,7 @@ pub struct PipelineConfig {
     /// Number of cores that read the tree.
     pub cores: usize,
     /// The server has no peers.
-    pub alone: bool,
+    pub is_standalone: bool,
     /// Interval between session expiry checks.
     pub tick_ms: u64,
     /// A secret for [`falconer_tree::TreeState::with_seed`].
@@ -441,8 +441,8 @@ impl Pipeline {
         // A standalone server has no replication deadlines; only the regular tick applies.
         let due = now.ms >= self.tick_due_ms()
             || self.sequencer.has_more()
-            || (!self.config.alone && now.ms >= self.sequencer.deadline_ms());
-        let stopped = self.stage == ShutdownStage::Leaving && self.config.alone;
+            || (!self.config.is_standalone && now.ms >= self.sequencer.deadline_ms());
+        let stopped = self.stage == ShutdownStage::Leaving && self.config.is_standalone;
         if due && self.begun && !stopped {
             self.next_tick_ms = (now.ms + 1).next_multiple_of(self.config.tick_ms);
             self.feed
@@ -655,9 +655,9 @@ impl Pipeline {
                 let times = self.timeline.committed(&batch, self.leads(), now.us);
                 self.publish(batch, times);
             }
-            SequencerEffect::Down { shard, message } => self
+            SequencerEffect::ToShard { shard, message } => self
                 .shard_messages
-                .push_back(ShardMessage::Answer { shard, message }),
+                .push_back(ShardMessage::Sequencer { shard, message }),
             SequencerEffect::Members(members) => {
                 self.effects.push_back(PipelineEffect::Members(members))
             }
@@ -670,19 +670,23 @@ impl Pipeline {
         let effect = match effect {
             zab::ZabEffect::Send { peer, message } => PipelineEffect::Send { peer, message },
             zab::ZabEffect::Disconnect { peer, why } => PipelineEffect::Disconnect { peer, why },
-            zab::ZabEffect::SetAside => PipelineEffect::SetAside,
-            zab::ZabEffect::Remember(disks) => {
-                return self.journal.remember(&disks, &mut self.journal_effects);
+            zab::ZabEffect::Quarantine => PipelineEffect::Quarantine,
+            zab::ZabEffect::StoreWatermarks(disks) => {
+                return self
+                    .journal
+                    .store_watermarks(&disks, &mut self.journal_effects);
             }
-            zab::ZabEffect::Find { peer, missing } => PipelineEffect::Work(BackgroundTask::Find {
-                log: self.journal.reader_map(),
-                peer,
-                missing,
-            }),
-            zab::ZabEffect::Fill {
+            zab::ZabEffect::FindRepairBatch { peer, missing } => {
+                PipelineEffect::Work(BackgroundTask::FindRepairBatch {
+                    log: self.journal.reader_map(),
+                    peer,
+                    missing,
+                })
+            }
+            zab::ZabEffect::WriteRepairBatches {
                 corrupt_range,
                 batches,
-            } => PipelineEffect::Work(BackgroundTask::Fill {
+            } => PipelineEffect::Work(BackgroundTask::WriteRepairBatches {
                 corrupt_range,
                 batches,
             }),
@@ -692,11 +696,13 @@ impl Pipeline {
             zab::ZabEffect::Truncate(to) => {
                 return self.journal.truncate(to, &mut self.journal_effects);
             }
-            zab::ZabEffect::Feed { after, token } => PipelineEffect::Work(BackgroundTask::Feed {
-                log: self.journal.reader_map(),
-                after,
-                token,
-            }),
+            zab::ZabEffect::ReadBatches { after, token } => {
+                PipelineEffect::Work(BackgroundTask::ReadBatches {
+                    log: self.journal.reader_map(),
+                    after,
+                    token,
+                })
+            }
             zab::ZabEffect::ReadSnapshot {
                 peer,
                 pointer,
@@ -705,7 +711,7 @@ impl Pipeline {
                 if offset == 0 {
                     self.timeline.snapshot_sent();
                 }
-                PipelineEffect::Work(BackgroundTask::ReadPiece {
+                PipelineEffect::Work(BackgroundTask::ReadChunk {
                     peer,
                     pointer,
                     cluster,
@@ -735,7 +741,7 @@ impl Pipeline {
                     self.load_permit
                         .set(fits.then_some((pointer, self.config.hash_seed)));
                 }
-                PipelineEffect::Work(BackgroundTask::StorePiece {
+                PipelineEffect::Work(BackgroundTask::StoreChunk {
                     pointer,
                     cluster,
                     offset,
@@ -817,8 +823,8 @@ impl Pipeline {
             TaskResult::SnapshotReceived(pointer) | TaskResult::SnapshotVerified(pointer) => {
                 self.sequencer.snapshot_wrote(pointer, None, now.ms)
             }
-            TaskResult::PieceStored { pointer, end } => self.on_chunk_stored(pointer, end, now),
-            TaskResult::PieceRead {
+            TaskResult::ChunkStored { pointer, end } => self.on_chunk_stored(pointer, end, now),
+            TaskResult::ChunkRead {
                 peer,
                 pointer,
                 offset,
@@ -831,15 +837,15 @@ impl Pipeline {
             TaskResult::Staged(result) => self.on_staged(result),
             TaskResult::Checked(done) => self.on_validated(done.0, done.1),
             TaskResult::Replaced(made) => self.on_replaced(made),
-            TaskResult::Fed { token, batches } => {
+            TaskResult::BatchesRead { token, batches } => {
                 self.sequencer.on_batches_read(token, batches, now.ms)
             }
-            TaskResult::Found {
+            TaskResult::RepairBatchFound {
                 peer,
                 missing,
                 batch,
             } => self.sequencer.found(peer, missing, batch, now.ms),
-            TaskResult::Filled => self.effects.push_back(PipelineEffect::StartAgain),
+            TaskResult::LogRepaired => self.effects.push_back(PipelineEffect::Restart),
         }
         self.drain_effects(now);
     }
@@ -871,7 +877,7 @@ impl Pipeline {
             now.ms + self.config.tick_ms
         };
         let sequencer_ms =
-            (!self.config.alone && self.begun).then(|| later(self.sequencer.deadline_ms()));
+            (!self.config.is_standalone && self.begun).then(|| later(self.sequencer.deadline_ms()));
         let window_ms = self.commit_window.end_us().map(|us| us.div_ceil(1000));
         let pause_ms = self.sequencer.pinned.pause_end_ms();
         let journal_ms = self.journal.deadline_ms().map(later);

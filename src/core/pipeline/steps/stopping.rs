@@ -5,8 +5,8 @@
 //! and commits as usual. Then it accepts nothing more and marks the log as durable.
 //!
 //! ```text
-//! Running ── stop ──> HandingOver ── it follows, or HAND_OVER_MS ──> Answering ── all cores drained, or ANSWERS_MS ──> Leaving ── settled
-//!    └────── stop, with no leadership transfer ────────────────────────^
+//! Running ── stop ──> HandingOver ── it follows, or LEADER_TRANSFER_MS ──> Draining ── all cores drained, or ANSWERS_MS ──> Leaving ── settled
+//!    └────── stop, with no leadership transfer ──────────────────────────────^
 //! ```
 //! Both waits have a timeout, because requests may never complete without a leader.
 
@@ -26,7 +26,7 @@ const LEADER_TRANSFER_MS: u64 = 100;
 pub(super) enum ShutdownStage {
     Running,
     HandingOver { stopped_ms: u64 },
-    Answering { stopped_ms: u64, cores_left: usize },
+    Draining { stopped_ms: u64, cores_left: usize },
     Leaving,
 }
 
@@ -44,17 +44,17 @@ impl Pipeline {
     }
 
     fn dismiss_clients(&mut self, stopped_ms: u64) {
-        self.stage = ShutdownStage::Answering {
+        self.stage = ShutdownStage::Draining {
             stopped_ms,
             cores_left: self.config.cores,
         };
         self.effects
-            .push_back(PipelineEffect::TellAll(CoreControl::Leave));
+            .push_back(PipelineEffect::Broadcast(CoreControl::Leave));
     }
 
     /// Reports that a core has completed all requests and closed its connections.
-    pub fn answered(&mut self, now: ClockReading) {
-        if let ShutdownStage::Answering { cores_left, .. } = &mut self.stage {
+    pub fn on_shard_drained(&mut self, now: ClockReading) {
+        if let ShutdownStage::Draining { cores_left, .. } = &mut self.stage {
             *cores_left -= 1;
         }
         self.advance_shutdown(now);
@@ -73,7 +73,7 @@ impl Pipeline {
             {
                 self.dismiss_clients(stopped_ms)
             }
-            ShutdownStage::Answering {
+            ShutdownStage::Draining {
                 stopped_ms,
                 cores_left,
             } if cores_left == 0 || now.ms >= stopped_ms + ANSWERS_MS => {

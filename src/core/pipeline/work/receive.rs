@@ -73,7 +73,7 @@ impl<D: Disk + Clone> SnapshotReceiver<D> {
     ) -> Result<TaskResult, FatalDiskError> {
         let bad = match self.add(pointer, cluster, offset, bytes) {
             Ok(end) if !last => {
-                return Ok(TaskResult::PieceStored {
+                return Ok(TaskResult::ChunkStored {
                     pointer,
                     end: Some(end),
                 });
@@ -106,7 +106,7 @@ impl<D: Disk + Clone> SnapshotReceiver<D> {
             }
         }
         self.abandon();
-        Ok(TaskResult::PieceStored { pointer, end: None })
+        Ok(TaskResult::ChunkStored { pointer, end: None })
     }
 
     /// Stores a chunk and returns the offset of the next one.
@@ -178,7 +178,7 @@ impl<D: Disk + Clone> SnapshotReceiver<D> {
             Err(error) => return Err(self.load_failure(pointer, error)),
         }
         report_leftover(self.disk.remove(&pointer.file_name()));
-        Ok(TaskResult::PieceStored { pointer, end: None })
+        Ok(TaskResult::ChunkStored { pointer, end: None })
     }
 
     /// Returns the tree of an installed snapshot.

@@ -22,7 +22,7 @@ pub enum BackgroundTask {
     /// Write a local snapshot.
     Snapshot(SnapshotSource),
     /// Store the next chunk of a peer's snapshot, and verify the file after the last one.
-    StorePiece {
+    StoreChunk {
         pointer: SnapshotPointer,
         cluster: u128,
         offset: u64,
@@ -48,26 +48,26 @@ pub enum BackgroundTask {
     /// Build a replacement tree from the data staged in the current one.
     Replace(TreeReplacement),
     /// Read the batches after this position, for a lagging peer.
-    Feed {
+    ReadBatches {
         log: LogReaderMap,
         after: LogPosition,
         token: u64,
     },
     /// Read a chunk of the local snapshot, for a peer that is too far behind to use the log.
-    ReadPiece {
+    ReadChunk {
         peer: u16,
         pointer: SnapshotPointer,
         cluster: u128,
         offset: u64,
     },
     /// Search for a batch that a peer needs for a repair, skipping any corruption in the local log.
-    Find {
+    FindRepairBatch {
         log: LogReaderMap,
         peer: u16,
         missing: MissingBatch,
     },
     /// Write repaired batches over a corrupt range.
-    Fill {
+    WriteRepairBatches {
         corrupt_range: CorruptRange,
         batches: Vec<Batch>,
     },
@@ -85,10 +85,10 @@ pub struct SnapshotSource {
 impl BackgroundTask {
     pub fn lane(&self) -> TaskLane {
         match self {
-            BackgroundTask::Job(_) | BackgroundTask::Fill { .. } => TaskLane::Journal,
-            BackgroundTask::Feed { .. }
-            | BackgroundTask::ReadPiece { .. }
-            | BackgroundTask::Find { .. } => TaskLane::Peers,
+            BackgroundTask::Job(_) | BackgroundTask::WriteRepairBatches { .. } => TaskLane::Journal,
+            BackgroundTask::ReadBatches { .. }
+            | BackgroundTask::ReadChunk { .. }
+            | BackgroundTask::FindRepairBatch { .. } => TaskLane::Peers,
             BackgroundTask::Check(_) | BackgroundTask::Apply(_) | BackgroundTask::Stage(_) => {
                 TaskLane::Tree
             }
@@ -120,7 +120,7 @@ pub enum TaskResult {
     SnapshotCancelled,
     /// `end`: the offset of the next chunk, or `None` if storing failed and the partial file was
     /// discarded.
-    PieceStored {
+    ChunkStored {
         pointer: SnapshotPointer,
         end: Option<u64>,
     },
@@ -134,24 +134,24 @@ pub enum TaskResult {
     Staged(StageResult),
     Replaced(Result<Box<TreeState>, BadTree>),
     /// `None`: the log does not contain this position, so the peer needs a snapshot.
-    Fed {
+    BatchesRead {
         token: u64,
         batches: Option<Vec<Batch>>,
     },
     /// `None`: a newer snapshot has replaced this one.
-    PieceRead {
+    ChunkRead {
         peer: u16,
         pointer: SnapshotPointer,
         offset: u64,
         bytes: Option<Vec<u8>>,
     },
-    Found {
+    RepairBatchFound {
         peer: u16,
         missing: MissingBatch,
         batch: Option<Batch>,
     },
     /// The log is repaired, and the server can start from it.
-    Filled,
+    LogRepaired,
 }
 
 /// A queue of tasks that run in order, independently of other lanes. A promise thus waits only for

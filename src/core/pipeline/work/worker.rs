@@ -25,7 +25,7 @@ pub struct LaneWorker<D: Disk + Clone> {
     /// The state that is lent to the apply stage.
     staged: Option<Box<TreeState>>,
     /// Size of the snapshot chunks sent to a peer.
-    pub piece_bytes: usize,
+    pub chunk_bytes: usize,
 }
 
 impl<D: Disk + Clone> LaneWorker<D> {
@@ -35,7 +35,7 @@ impl<D: Disk + Clone> LaneWorker<D> {
             disk,
             outgoing: OutgoingSnapshots::default(),
             staged: None,
-            piece_bytes: SNAPSHOT_CHUNK_BYTES,
+            chunk_bytes: SNAPSHOT_CHUNK_BYTES,
         }
     }
 
@@ -56,7 +56,7 @@ impl<D: Disk + Clone> LaneWorker<D> {
         Ok(match task {
             BackgroundTask::Job(job) => TaskResult::Job(job.run(&self.disk)),
             BackgroundTask::Snapshot(cut) => self.write(cut),
-            BackgroundTask::StorePiece {
+            BackgroundTask::StoreChunk {
                 pointer,
                 cluster,
                 offset,
@@ -79,33 +79,35 @@ impl<D: Disk + Clone> LaneWorker<D> {
             BackgroundTask::Apply(step) => TaskResult::Applied(step.apply()),
             BackgroundTask::Stage(task) => TaskResult::Staged(task.run(&mut self.staged)),
             BackgroundTask::Replace(replacement) => TaskResult::Replaced(replacement.make()),
-            BackgroundTask::Feed { log, after, token } => TaskResult::Fed {
+            BackgroundTask::ReadBatches { log, after, token } => TaskResult::BatchesRead {
                 token,
                 batches: self.feed(&log, after)?,
             },
-            BackgroundTask::ReadPiece {
+            BackgroundTask::ReadChunk {
                 peer,
                 pointer,
                 cluster,
                 offset,
-            } => TaskResult::PieceRead {
+            } => TaskResult::ChunkRead {
                 peer,
                 pointer,
                 offset,
                 bytes: self.read(peer, &pointer, cluster, offset)?,
             },
-            BackgroundTask::Find { log, peer, missing } => TaskResult::Found {
-                peer,
-                missing,
-                batch: repair::find(&self.disk, &log, missing)?,
-            },
-            BackgroundTask::Fill {
+            BackgroundTask::FindRepairBatch { log, peer, missing } => {
+                TaskResult::RepairBatchFound {
+                    peer,
+                    missing,
+                    batch: repair::find(&self.disk, &log, missing)?,
+                }
+            }
+            BackgroundTask::WriteRepairBatches {
                 corrupt_range,
                 batches,
             } => {
                 repair::fill(&self.disk, &corrupt_range, batches)
                     .map_err(|errno| corrupt_range.failure(errno))?;
-                TaskResult::Filled
+                TaskResult::LogRepaired
             }
         })
     }
@@ -178,7 +180,7 @@ impl<D: Disk + Clone> LaneWorker<D> {
         cluster: u128,
         offset: u64,
     ) -> Result<Option<Vec<u8>>, FatalDiskError> {
-        let mut bytes = vec![0; self.piece_bytes];
+        let mut bytes = vec![0; self.chunk_bytes];
         match self
             .outgoing
             .read(&self.disk, cluster, peer, pointer, offset, &mut bytes)

@@ -113,7 +113,7 @@ impl Sequencer {
                 }
                 self.drain_zab_effects(now.ms);
             }
-            SequencerMessage::Answer {
+            SequencerMessage::Response {
                 boot,
                 shard,
                 conn,
@@ -122,9 +122,9 @@ impl Sequencer {
                 code,
                 ..
             } => {
-                if self.cx.zab.accept_answer(peer, now.ms) {
+                if self.cx.zab.accept_response(peer, now.ms) {
                     let what = code.into();
-                    self.on_answer(
+                    self.on_response(
                         boot,
                         ShardResponse {
                             shard,
@@ -196,7 +196,7 @@ mod tests {
 
     /// Returns a message of each kind that `zab` does not own, with its frame.
     fn samples() -> impl Iterator<Item = (PeerMessage<'static>, Vec<u8>)> {
-        let answer = |code| SequencerMessage::Answer {
+        let answer = |code| SequencerMessage::Response {
             epoch: 5,
             boot: 9,
             shard: 1,

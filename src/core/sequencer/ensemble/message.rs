@@ -30,7 +30,7 @@ pub enum SequencerMessage<'a> {
     },
     /// The response to a forwarded request that produced no transaction; see
     /// `handoff::message::FromSequencer`.
-    Answer {
+    Response {
         epoch: u32,
         boot: u32,
         shard: u16,
@@ -47,7 +47,7 @@ pub enum SequencerMessage<'a> {
     Withdrawn(Withdrawal),
 }
 
-/// The outcome carried by an `Answer`.
+/// The outcome carried by a `Response`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ForwardResponseCode {
     Refused(Code),
@@ -97,7 +97,7 @@ impl Encode for SequencerMessage<'_> {
                 w.u16(*shard);
                 w.rest(submit);
             }
-            SequencerMessage::Answer {
+            SequencerMessage::Response {
                 epoch,
                 boot,
                 shard,
@@ -106,7 +106,7 @@ impl Encode for SequencerMessage<'_> {
                 after,
                 code,
             } => {
-                w.kind(FrameKind::Answer);
+                w.kind(FrameKind::Response);
                 w.u32(*epoch);
                 w.u32(*boot);
                 w.u16(*shard);
@@ -171,7 +171,7 @@ impl<'a> Decode<'a> for SequencerMessage<'a> {
                 shard: r.u16()?,
                 submit: r.rest(),
             },
-            FrameKind::Answer => {
+            FrameKind::Response => {
                 let epoch = r.u32()?;
                 let boot = r.u32()?;
                 let shard = r.u16()?;
@@ -184,7 +184,7 @@ impl<'a> Decode<'a> for SequencerMessage<'a> {
                     (2, 0) => ForwardResponseCode::Synced,
                     _ => return Err(PeerDecodeError::Shape),
                 };
-                SequencerMessage::Answer {
+                SequencerMessage::Response {
                     epoch,
                     boot,
                     shard,

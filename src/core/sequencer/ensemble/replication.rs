@@ -89,7 +89,7 @@ impl Sequencer {
     }
 
     /// Takes the leader's response to a request of the run `boot`.
-    pub(super) fn on_answer(&mut self, boot: u32, response: ShardResponse) {
+    pub(super) fn on_response(&mut self, boot: u32, response: ShardResponse) {
         let in_flight = &mut self.cx.in_flight;
         // Ignore responses to requests that are from an earlier run, unknown or already completed.
         if boot != self.cx.config.boot
@@ -259,7 +259,7 @@ impl Sequencer {
 
     // ---- completions of background work
 
-    /// Completes [`ZabEffect::Feed`]. `None`: the log no longer reaches back that far.
+    /// Completes [`ZabEffect::ReadBatches`]. `None`: the log no longer reaches back that far.
     pub fn on_batches_read(&mut self, token: u64, batches: Option<Vec<Batch>>, now_ms: u64) {
         self.cx.zab.on_batches_read(token, batches, now_ms);
         self.drain_zab_effects(now_ms);

@@ -152,7 +152,7 @@ impl Leader {
         if self.stage == EpochStage::Started && self.proposes(cx) {
             self.stage = EpochStage::Serving;
             // First, because nothing may follow a membership until it is committed.
-            if cx.zab.version() >= falconer_wire::data_format::KEEPER_CVERSION
+            if cx.zab.data_format() >= falconer_wire::data_format::KEEPER_CVERSION
                 && !now.state.counts_child_sets()
             {
                 let zxid = cx.next_zxid();

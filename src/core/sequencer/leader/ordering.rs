@@ -40,7 +40,7 @@ impl Leader {
 
         // The sender may have promised a newer version to a candidate that lost.
         if submit.body.len() > falconer_wire::limits::FRAME_BYTES_BASIC_MAX
-            && cx.zab.version() < data_format::LARGE_TRANSACTIONS
+            && cx.zab.data_format() < data_format::LARGE_TRANSACTIONS
         {
             return self.respond(
                 cx,
@@ -258,7 +258,7 @@ impl SequencerContext {
     /// Logs the client's address and user when due, so that the history shows the author of each
     /// write.
     pub(crate) fn log_identity(&mut self, session: i64, ids: &Identities, wall_ms: i64) {
-        if self.zab.version() >= data_format::IDENTITIES_AND_TREES
+        if self.zab.data_format() >= data_format::IDENTITIES_AND_TREES
             && self.clients.is_due_for_log(session, wall_ms)
         {
             let zxid = self.next_zxid();

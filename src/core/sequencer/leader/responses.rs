@@ -114,8 +114,8 @@ impl Leader {
                 }
             };
             // It overtakes `zab`'s queued effects, which may announce a commit that must follow it.
-            if let Some(epoch) = cx.zab.answering_epoch(server) {
-                let answer = SequencerMessage::Answer {
+            if let Some(epoch) = cx.zab.responding_epoch(server) {
+                let answer = SequencerMessage::Response {
                     epoch,
                     boot,
                     shard,

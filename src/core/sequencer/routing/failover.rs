@@ -11,7 +11,7 @@ use falconer_zab::RoleChange;
 impl Sequencer {
     pub(crate) fn on_role_change(&mut self, change: RoleChange, now_ms: u64) {
         if change != RoleChange::Lost
-            && self.cx.zab.version() >= falconer_wire::data_format::LARGE_TRANSACTIONS
+            && self.cx.zab.data_format() >= falconer_wire::data_format::LARGE_TRANSACTIONS
         {
             self.cx.outbox.send_to_shards(FromSequencer::LargeRequests);
         }
@@ -90,7 +90,7 @@ impl SequencerContext {
         }
         self.parked.forget(self.server());
         self.gate.abandon_requests();
-        self.outbox.send_to_shards(self.gate.route());
+        self.outbox.send_to_shards(self.gate.announcement());
     }
 
     /// Called once this server has the history of `leader`. Requests missing from it were never
@@ -128,7 +128,7 @@ impl SequencerContext {
         let requests =
             self.in_flight
                 .undecided
-                .take(self.server(), self.config.boot, self.zab.version());
+                .take(self.server(), self.config.boot, self.zab.data_format());
         self.parked.push_front(requests);
     }
 
@@ -136,7 +136,7 @@ impl SequencerContext {
         let has_opened = self.gate.on_leader_found();
         self.report_quorum(is_leader);
         if has_opened {
-            self.outbox.send_to_shards(self.gate.route());
+            self.outbox.send_to_shards(self.gate.announcement());
         }
     }
 
@@ -170,7 +170,7 @@ impl SequencerContext {
             }
             self.parked.clear();
             self.in_flight.undecided.clear();
-            self.outbox.send_to_shards(self.gate.route());
+            self.outbox.send_to_shards(self.gate.announcement());
         }
     }
 }

@@ -3,7 +3,7 @@
 use crate::handoff::message::FromSequencer;
 use falconer_wire::zxid::Zxid;
 
-/// The caller sends [`ClientGate::route`] to the shards after each change.
+/// The caller sends [`ClientGate::announcement`] to the shards after each change.
 pub(crate) struct ClientGate {
     is_open: bool,
     leaderless_since_ms: Option<u64>,
@@ -51,8 +51,8 @@ impl ClientGate {
             .map(|since_ms| now_ms.saturating_sub(since_ms))
     }
 
-    pub(crate) fn route(&self) -> FromSequencer {
-        FromSequencer::Route {
+    pub(crate) fn announcement(&self) -> FromSequencer {
+        FromSequencer::LeaderGeneration {
             number: self.generation,
             open: self.is_open,
         }

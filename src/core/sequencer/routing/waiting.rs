@@ -450,7 +450,7 @@ mod tests {
             let submit = SubmitRequest {
                 conn: ConnId(conn),
                 sequence,
-                route: 0,
+                generation: 0,
                 opcode,
                 session: 1,
                 local: None,

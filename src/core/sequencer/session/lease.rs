@@ -313,7 +313,7 @@ mod tests {
         let create = ToSequencer::Submit(SubmitRequest {
             conn: ConnId::new(0, 0),
             sequence: 0,
-            route: 0,
+            generation: 0,
             opcode: op::CREATE_SESSION,
             session: 0,
             local: None,

@@ -347,7 +347,7 @@ impl LocalSessions {
             let submit = SubmitRequest {
                 conn: no_conn,
                 sequence: 0,
-                route: 0,
+                generation: 0,
                 opcode: op::FORGET,
                 session,
                 local: None,

@@ -119,7 +119,7 @@ impl Shard {
     }
 
     /// Sends the output of a four-letter command and closes the connection.
-    pub fn four_letter_answer(&mut self, id: ConnId, text: String) {
+    pub fn four_letter_response(&mut self, id: ConnId, text: String) {
         self.with_conn(id, |shard, conn| {
             conn.output.append(Some(text.into_bytes()));
             shard.cx.metrics.stats.sent_besides += 1;

@@ -165,14 +165,14 @@ impl SubmitQueue {
         opcode: i32,
         body: &[u8],
     ) -> usize {
-        let route = self.leader_generation;
-        let sends_ids =
-            conn.phase == ConnPhase::Open && conn.ids_generation.replace(route) != Some(route);
+        let generation = self.leader_generation;
+        let sends_ids = conn.phase == ConnPhase::Open
+            && conn.ids_generation.replace(generation) != Some(generation);
         let ids = sends_ids.then(|| conn.ids.encoded());
         let request = SubmitRequest {
             conn: conn.id,
             sequence,
-            route,
+            generation,
             opcode,
             session: conn.session.id(),
             local: None,
@@ -229,7 +229,7 @@ impl SubmitQueue {
     }
 }
 
-/// A response that is due once `after` is applied: see `FromSequencer::Answer`.
+/// A response that is due once `after` is applied: see `FromSequencer::Response`.
 pub(crate) struct DeferredResponse {
     pub conn: ConnId,
     pub sequence: u32,

@@ -65,7 +65,9 @@ impl PipelineDriver {
     fn publish_shard_messages(&mut self, ring: &mut IoRing) {
         while let Some(message) = self.pipeline.next_shard_message().cloned() {
             let taken = match message {
-                ShardMessage::Answer { shard, message } => self.lanes.push(shard.into(), message),
+                ShardMessage::Sequencer { shard, message } => {
+                    self.lanes.push(shard.into(), message)
+                }
                 ShardMessage::Batch(committed) => self.publish(ring, committed),
             };
             if !taken {

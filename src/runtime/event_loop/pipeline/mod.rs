@@ -92,8 +92,7 @@ pub(crate) struct PipelineDriver {
     unsaved_members: Option<Members>,
     /// The state that peer handshakes advertise.
     introduction: Arc<SharedClusterState>,
-    /// True for a standalone server.
-    standalone: bool,
+    is_standalone: bool,
     role_tracker: RoleTracker,
     write_timer: WriteTimer,
     snapshots_failed: u64,
@@ -149,12 +148,11 @@ impl PipelineInputs for PendingInputs<'_> {
 }
 
 impl PipelineDriver {
-    /// `alone` is true for a standalone server.
     pub(crate) fn new(
         ends: PipelineChannels,
         pipeline: pipeline::Pipeline,
         server_id: u16,
-        alone: bool,
+        is_standalone: bool,
     ) -> PipelineDriver {
         let PipelineChannels {
             server,
@@ -185,7 +183,7 @@ impl PipelineDriver {
             membership_file,
             unsaved_members: None,
             introduction,
-            standalone: alone,
+            is_standalone,
             role_tracker: RoleTracker::default(),
             write_timer: WriteTimer::default(),
             snapshots_failed: 0,
@@ -287,14 +285,14 @@ impl PipelineDriver {
                 PipelineEffect::Send { peer, message } => self.peers().send(peer, message),
                 PipelineEffect::Disconnect { peer, why } => self.peers().disconnect(peer, why),
                 PipelineEffect::Work(task) => self.background.send(task),
-                PipelineEffect::TellAll(order) => {
+                PipelineEffect::Broadcast(order) => {
                     self.server.post_all(|| CoreMessage::Order(order.clone()))
                 }
-                PipelineEffect::SetAside => repair::restart_in_quarantine(&self.disk),
-                PipelineEffect::StartAgain if self.pipeline.is_installing() => {
+                PipelineEffect::Quarantine => repair::restart_in_quarantine(&self.disk),
+                PipelineEffect::Restart if self.pipeline.is_installing() => {
                     restart("the leader's snapshot does not fit in memory next to the old tree")
                 }
-                PipelineEffect::StartAgain => restart("the log has been repaired"),
+                PipelineEffect::Restart => restart("the log has been repaired"),
                 PipelineEffect::Fatal(failure) => die(&failure),
             }
         }
@@ -504,7 +502,7 @@ impl PipelineDriver {
                 self.is_stopping = true;
                 self.pipeline.stop(now);
             }
-            PipelineMessage::Answered => self.pipeline.answered(now),
+            PipelineMessage::ShardDrained => self.pipeline.on_shard_drained(now),
             PipelineMessage::Swapped => self.pipeline.swapped(now),
             // The requester may be gone.
             PipelineMessage::BackupSource(to) => drop(to.send(self.pipeline.backup_source())),

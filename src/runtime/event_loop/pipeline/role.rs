@@ -73,7 +73,7 @@ impl PipelineDriver {
         let is_ready = self.pipeline.sequencer().has_started();
         // The shards of a standalone server are open from the start, so none reports an opening.
         // After a start that outlasts a lease, it would not be ready until its first renewal.
-        if self.standalone && is_ready && !self.role_tracker.started {
+        if self.is_standalone && is_ready && !self.role_tracker.started {
             self.server.lease.on_opened(now.ms);
         }
         if is_ready != self.server.ready.load(Ordering::Relaxed) {
@@ -82,7 +82,7 @@ impl PipelineDriver {
         if !self.role_tracker.started && is_ready {
             self.role_tracker.started = true;
             // An id suggests that the server was meant to be a member of an ensemble.
-            if self.standalone && self.server_id != 0 {
+            if self.is_standalone && self.server_id != 0 {
                 tracing::info!(
                     id = self.server_id,
                     "running standalone: no other server is listed"
@@ -95,7 +95,7 @@ impl PipelineDriver {
         if self.server.expects_learners {
             self.publish_leader(standing);
         }
-        if self.standalone {
+        if self.is_standalone {
             return;
         }
         self.role_tracker.changes_logged = self
@@ -195,7 +195,7 @@ impl PipelineDriver {
 
     /// Returns the replication status, or `None` for a standalone server.
     pub(crate) fn replication(&self, now: ClockReading) -> Option<ReplicationStats> {
-        if self.standalone {
+        if self.is_standalone {
             return None;
         }
         let SequencerStats {

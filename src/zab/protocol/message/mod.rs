@@ -82,7 +82,7 @@ pub enum ZabMessage<'a> {
         last: LogPosition,
         /// The sender's membership version.
         members: Zxid,
-        /// The epoch's protocol version. Encoded in the bits above `kind`.
+        /// The epoch's data format. Encoded in the bits above `kind`.
         version: u16,
     },
     /// Response to `NewEpoch`. `attempt` identifies the sync attempt. If granted, the promise is
@@ -589,7 +589,7 @@ fn decode_priority(r: &mut FieldReader<'_>) -> Result<PriorityAnnouncement, Peer
     })
 }
 
-/// Decodes the kind of an epoch and the protocol version.
+/// Decodes the kind of an epoch and the data format.
 fn decode_epoch_kind(r: &mut FieldReader<'_>) -> Result<(EpochKind, u16), PeerDecodeError> {
     let byte = r.u8()?;
     let kind = match byte & ((1 << EPOCH_KIND_BITS) - 1) {

@@ -108,7 +108,7 @@ fn attach(shard: &mut Shard, conn: ConnId) {
         timeout_ms: TIMEOUT_MS,
         password: [1; 16],
     };
-    shard.on_sequencer_message(FromSequencer::Answer {
+    shard.on_sequencer_message(FromSequencer::Response {
         conn,
         sequence: 0,
         after: Zxid::ZERO,
