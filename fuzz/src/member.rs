@@ -27,7 +27,7 @@ use falconer_wire::txn::{Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
 use falconer_zab::message::{Decode, Encode, SyncMode, ZabMessage, frame_len};
 use falconer_zab::quorum::Ensemble;
-use falconer_zab::{RoleStatus, ZabConfig, ZabEffect, ZabStartState};
+use falconer_zab::{RoleStatus, ZabCompletion, ZabConfig, ZabEffect, ZabStartState};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -226,7 +226,7 @@ impl Member {
                 }
                 16.. => {
                     if let (RoleStatus::Following { leader, .. }, Some(last)) =
-                        (self.sequencer.role_status(), self.log.last())
+                        (self.sequencer.zab().role_status(), self.log.last())
                     {
                         let frame =
                             faulty_peer::invent_history(&self.known, last.position(), &mut |n| {
@@ -248,7 +248,7 @@ impl Member {
     /// progressed.
     pub fn role_status(&self) -> (RoleStatus, bool) {
         (
-            self.sequencer.role_status(),
+            self.sequencer.zab().role_status(),
             self.published.zxid > Zxid::ZERO,
         )
     }
@@ -319,7 +319,8 @@ impl Member {
     /// Completes all pending disk writes.
     fn complete_disk_writes(&mut self) {
         while let Some(promise) = self.promises.pop_front() {
-            self.sequencer.promised(promise, self.now_ms);
+            self.sequencer
+                .complete(ZabCompletion::Promised(promise), self.now_ms);
             self.turn();
         }
         while let Some(position) = self.writing.pop_front() {
@@ -497,8 +498,13 @@ impl Member {
                     .iter()
                     .filter(|batch| batch.position().zxid > after.zxid)
                     .map(|batch| copy(batch));
-                self.sequencer
-                    .on_batches_read(token, Some(batches.collect()), now_ms);
+                self.sequencer.complete(
+                    ZabCompletion::BatchesRead {
+                        token,
+                        batches: Some(batches.collect()),
+                    },
+                    now_ms,
+                );
             }
             ZabEffect::ReadSnapshot {
                 peer,
@@ -506,8 +512,15 @@ impl Member {
                 offset,
             } => {
                 let bytes = vec![1; 300.min(pointer.bytes - offset) as usize];
-                self.sequencer
-                    .snapshot_read(peer, pointer, offset, Some(&bytes), now_ms);
+                self.sequencer.complete(
+                    ZabCompletion::SnapshotRead {
+                        peer,
+                        pointer,
+                        offset,
+                        bytes: Some(bytes),
+                    },
+                    now_ms,
+                );
             }
             // A completed snapshot always fails verification.
             ZabEffect::WriteSnapshot {
@@ -517,17 +530,23 @@ impl Member {
                 last,
             } => {
                 let end = (!last).then_some(offset + bytes.len() as u64);
-                self.sequencer.snapshot_wrote(pointer, end, now_ms);
+                let completion = match end {
+                    Some(end) => ZabCompletion::SnapshotWritten { pointer, end },
+                    None => ZabCompletion::SnapshotFailed,
+                };
+                self.sequencer.complete(completion, now_ms);
             }
             // A real server would restart with an empty directory after `Quarantine`.
             ZabEffect::Quarantine | ZabEffect::StoreWatermarks(_) => {}
-            ZabEffect::FindRepairBatch { peer, missing } => {
-                self.sequencer.found(peer, missing, None, now_ms)
-            }
+            ZabEffect::FindRepairBatch { peer, missing } => self.sequencer.complete(
+                ZabCompletion::RepairBatchFound {
+                    peer,
+                    missing,
+                    batch: None,
+                },
+                now_ms,
+            ),
             ZabEffect::WriteRepairBatches { .. } => unreachable!("the log is never corrupt"),
-            ZabEffect::Commit(_) | ZabEffect::Change(_) => {
-                unreachable!("the sequencer handles these effects")
-            }
         }
     }
 

@@ -283,7 +283,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
             load_permit: server.load_permit.clone(),
         };
         let pipeline = Pipeline::new(parts, server.now().ms);
-        let view = pipeline.sequencer().replication_view(true);
+        let view = pipeline.replication_view();
         if let Some(line) = view.line_of(id, committed.as_ref()) {
             server.loaded_line.get_or_init(|| line.clone());
         }

@@ -15,7 +15,7 @@ use super::voting::identity::DiskIdentity;
 use super::voting::restart::RestartGuard;
 use super::voting::voters::{VersionedMembership, VoterConfig};
 use super::voting::watermarks::AckWatermarks;
-use super::{HistoryConflict, ZabConfig, ZabEffect, ZabStartState};
+use super::{HistoryConflict, ZabConfig, ZabEffect, ZabEvent, ZabStartState};
 use falconer_log::EpochPromise;
 use falconer_log::snapshot::SnapshotPointer;
 use falconer_wire::batch::LogPosition;
@@ -237,7 +237,7 @@ impl ZabContext {
     pub(super) fn publish(&mut self, leads: bool) {
         self.commit_admissions(leads);
         while let Some(batch) = self.log.publish() {
-            self.outbox.push(ZabEffect::Commit(batch));
+            self.outbox.notify(ZabEvent::Commit(batch));
         }
     }
 

@@ -9,7 +9,7 @@
 //!    └── silence, reset ── Follower: promise -> ack -> truncate or snapshot -> appends, acks
 //! ```
 //! A single server takes the same path, without messages. Time, disk and network events are inputs;
-//! every output is a [`ZabEffect`]. Positions reported to peers are always durable. Batches are
+//! every output is a [`ZabOutput`]. Positions reported to peers are always durable. Batches are
 //! opaque, except for membership ([`voters`]) and admission records.
 //!
 //! [`Zab`] passes each input to its current role. A role's handlers borrow the state that all roles
@@ -17,6 +17,7 @@
 
 mod config;
 mod context;
+mod effects;
 mod election;
 pub mod explore;
 mod follower;
@@ -27,6 +28,7 @@ mod protocol;
 mod queries;
 mod replication;
 mod role;
+mod status;
 mod timing;
 mod transitions;
 mod voting;
@@ -36,8 +38,8 @@ mod tests;
 
 pub use config::{ZabConfig, ZabStartState};
 use context::ZabContext;
+pub use effects::{RoleChange, ZabCompletion, ZabEffect, ZabEvent, ZabOutput};
 use election::{EpochRequest, EpochVote, LookingState, PreVoteResponse};
-use falconer_log::repair::{CorruptRange, MissingBatch};
 use falconer_log::snapshot::SnapshotPointer;
 use falconer_log::{AckWatermark, EpochPromise};
 use falconer_wire::batch::{Batch, LogPosition};
@@ -46,78 +48,19 @@ use falconer_wire::zxid::Zxid;
 pub use follower::HistoryConflict;
 pub use leader::TransferOutcome;
 pub use leader::priority;
-use leader::priority::PriorityAnnouncement;
-use protocol::message::{Encode, EncodedPeerMessage, ZabMessage};
+use leader::priority::{LeadershipMove, PriorityAnnouncement};
+use protocol::message::{Encode, ZabMessage};
 pub use protocol::{frame_kind, message};
 pub use replication::learners::LearnerStats;
 use replication::repair::LogRepair;
 pub use replication::{plan, positions};
 use role::{PreVoteDelay, ZabRole};
+pub use status::ZabStatus;
 use std::sync::Arc;
 use transitions::Cause;
 pub use voting::stop;
 use voting::voters::VersionedMembership;
 pub use voting::{quorum, voters, watermarks};
-
-/// An action that the driver performs for the state machine.
-pub enum ZabEffect {
-    /// Send the message, preserving order.
-    Send {
-        peer: u16,
-        message: EncodedPeerMessage,
-    },
-    /// Close the connection after a protocol error or a stall. A new connection starts from
-    /// scratch.
-    Disconnect { peer: u16, why: &'static str },
-    /// Make the promise durable, then call [`Zab::promised_durably`].
-    Promise(EpochPromise),
-    /// Truncate the log. Takes effect before the next append.
-    Truncate(LogPosition),
-    /// The batch is committed and shards may apply it. Emitted in order, once per batch.
-    Commit(Arc<Batch>),
-    /// Read batches after a position from the log, then call [`Zab::on_batches_read`] with the
-    /// token.
-    ReadBatches { after: LogPosition, token: u64 },
-    /// Read a snapshot chunk for a peer, then call [`Zab::snapshot_read`].
-    ReadSnapshot {
-        peer: u16,
-        pointer: SnapshotPointer,
-        offset: u64,
-    },
-    /// Store a chunk of the incoming snapshot, then call [`Zab::snapshot_wrote`]. After the last
-    /// chunk, verify and install the snapshot, then call [`Zab::installed`].
-    WriteSnapshot {
-        pointer: SnapshotPointer,
-        offset: u64,
-        bytes: Vec<u8>,
-        last: bool,
-    },
-    /// The disk has lost acknowledged writes, is retired or cannot be repaired: quarantine its
-    /// files and restart with an empty data directory.
-    Quarantine,
-    /// Persist these watermarks in the superblock.
-    StoreWatermarks(Vec<AckWatermark>),
-    /// Read the batch that `peer` needs for repair, then call [`Zab::found`].
-    FindRepairBatch { peer: u16, missing: MissingBatch },
-    /// Write these batches over the corrupt range, then restart.
-    WriteRepairBatches {
-        corrupt_range: CorruptRange,
-        batches: Vec<Batch>,
-    },
-    /// Notify the sequencer of a [`RoleChange`].
-    Change(RoleChange),
-}
-
-/// A role change of this server.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RoleChange {
-    /// Propose (epoch,0) next, then transactions once it is committed.
-    Lead { epoch: u32 },
-    /// The leader's (epoch,0) is in the log and committed, so requests may be forwarded.
-    Follow { epoch: u32, leader: u16 },
-    /// The leader or the leadership is lost. The outcome of requests in flight is unknown.
-    Lost,
-}
 
 /// The current role, as reported to operators and the sequencer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -137,6 +80,20 @@ pub enum RoleStatus {
 }
 
 /// The replication state machine of one server.
+///
+/// Only the sequencer changes it. In each loop iteration it calls, in this order:
+///
+/// | Step | Methods |
+/// |---|---|
+/// | Begin | [`Zab::begin_iteration`] |
+/// | Peers | [`Zab::peer_up`], [`Zab::peer_down`], [`Zab::receive`] |
+/// | Time, by [`Zab::deadline_ms`] | [`Zab::tick`] |
+/// | Log | [`Zab::next_batch`], [`Zab::on_appended`] |
+/// | End | [`Zab::flush`] |
+///
+/// [`Zab::on_durable`] and [`Zab::complete`] report I/O at any time. After each input, the caller
+/// drains [`Zab::next_output`]. Decisions use the queries in `queries`, and reports
+/// [`Zab::status`].
 pub struct Zab {
     role: ZabRole,
     cx: ZabContext,
@@ -154,7 +111,7 @@ impl Zab {
         Zab { role, cx }
     }
 
-    pub fn next_effect(&mut self) -> Option<ZabEffect> {
+    pub fn next_output(&mut self) -> Option<ZabOutput> {
         self.cx.outbox.pop()
     }
 
@@ -467,15 +424,6 @@ impl Zab {
         cx.persist_admission();
     }
 
-    /// Completes [`ZabEffect::Promise`].
-    pub fn promised_durably(&mut self, promise: EpochPromise, now_ms: u64) {
-        let cx = self.cx.at(now_ms);
-        let before = cx.complete_promise(promise);
-        self.role
-            .on_promise_durable(cx, promise.member && !before.member);
-        cx.persist_admission();
-    }
-
     /// Reports a new local snapshot or the removal of old log segments.
     pub fn log_kept(&mut self, base: LogPosition, snapshot: Option<SnapshotPointer>) {
         self.cx.log.trim(base);
@@ -490,43 +438,53 @@ impl Zab {
 
     // ---- completions of background work
 
-    /// Completes [`ZabEffect::ReadBatches`]. `batches` is `None` if the log no longer reaches back that
-    /// far.
-    pub fn on_batches_read(&mut self, token: u64, batches: Option<Vec<Batch>>, now_ms: u64) {
+    /// Reports the result of an effect.
+    pub fn complete(&mut self, completion: ZabCompletion, now_ms: u64) {
+        let Zab { role, cx } = self;
+        match completion {
+            ZabCompletion::Promised(promise) => self.on_promise_durable(promise, now_ms),
+            ZabCompletion::BatchesRead { token, batches } => {
+                let cx = cx.at(now_ms);
+                if let Some(learners) = role.learners_mut() {
+                    learners.on_batches_read(cx, token, batches);
+                }
+            }
+            ZabCompletion::SnapshotRead {
+                peer,
+                pointer,
+                offset,
+                bytes,
+            } => {
+                if let Some(learners) = role.learners_mut() {
+                    learners.on_chunk_read(cx, peer, pointer, offset, bytes.as_deref());
+                }
+            }
+            ZabCompletion::SnapshotWritten { pointer, end } => {
+                let has_advanced = cx.fetch.on_stored(pointer, end);
+                if let Some(follower) = role.follower_mut() {
+                    follower.on_chunk_stored(cx, has_advanced.then_some((pointer, end)));
+                }
+            }
+            ZabCompletion::SnapshotFailed => {
+                cx.fetch.on_ended();
+                if let Some(follower) = role.follower_mut() {
+                    follower.on_snapshot_failed(cx);
+                }
+            }
+            ZabCompletion::RepairBatchFound {
+                peer,
+                missing,
+                batch,
+            } => cx.send_repair_response(peer, missing, batch.map(Arc::new)),
+        }
+    }
+
+    fn on_promise_durable(&mut self, promise: EpochPromise, now_ms: u64) {
         let cx = self.cx.at(now_ms);
-        if let Some(learners) = self.role.learners_mut() {
-            learners.on_batches_read(cx, token, batches);
-        }
-    }
-
-    /// Completes [`ZabEffect::ReadSnapshot`]. `bytes` is `None` if the file is gone.
-    pub fn snapshot_read(
-        &mut self,
-        peer: u16,
-        pointer: SnapshotPointer,
-        offset: u64,
-        bytes: Option<&[u8]>,
-    ) {
-        if let Some(learners) = self.role.learners_mut() {
-            learners.on_chunk_read(&mut self.cx, peer, pointer, offset, bytes);
-        }
-    }
-
-    /// Reports that a snapshot chunk was written. `end` is the offset of the next chunk.
-    pub fn snapshot_wrote(&mut self, pointer: SnapshotPointer, end: u64) {
-        let has_advanced = self.cx.fetch.on_stored(pointer, end);
-        if let Some(follower) = self.role.follower_mut() {
-            follower.on_chunk_stored(&mut self.cx, has_advanced.then_some((pointer, end)));
-        }
-    }
-
-    /// Reports that the incoming snapshot is invalid or the disk is full. The transfer restarts on
-    /// a new connection.
-    pub fn snapshot_failed(&mut self) {
-        self.cx.fetch.on_ended();
-        if let Some(follower) = self.role.follower_mut() {
-            follower.on_snapshot_failed(&mut self.cx);
-        }
+        let before = cx.complete_promise(promise);
+        self.role
+            .on_promise_durable(cx, promise.member && !before.member);
+        cx.persist_admission();
     }
 
     /// While paused, this server does not ask for a snapshot that it is offered. That is no
@@ -546,11 +504,6 @@ impl Zab {
             follower.on_snapshot_installed(cx, pointer);
         }
         cx.persist_admission();
-    }
-
-    /// Completes [`ZabEffect::FindRepairBatch`].
-    pub fn found(&mut self, peer: u16, missing: MissingBatch, batch: Option<Arc<Batch>>) {
-        self.cx.send_repair_response(peer, missing, batch);
     }
 
     // ---- membership
@@ -628,9 +581,17 @@ impl Zab {
         }
     }
 
+    /// Starts a leadership transfer on an operator's command, and returns whether it has begun.
+    pub fn move_leadership(&mut self, to: LeadershipMove) -> bool {
+        match to {
+            LeadershipMove::Here => self.request_leadership(),
+            LeadershipMove::Away => self.yield_leadership(),
+        }
+    }
+
     /// Asks the leader for the leadership on behalf of an operator. Returns false if this server
     /// neither leads nor could send the request.
-    pub fn request_leadership(&mut self) -> bool {
+    fn request_leadership(&mut self) -> bool {
         let cx = &mut self.cx;
         let may_lead = cx.is_voter() && cx.priorities.of(cx.me()) > 0;
         let leader = self.role.settled_leader(cx);
@@ -652,7 +613,7 @@ impl Zab {
 
     /// Starts a leadership transfer to the best successor on behalf of an operator. Returns whether
     /// it has begun.
-    pub fn yield_leadership(&mut self) -> bool {
+    fn yield_leadership(&mut self) -> bool {
         let successor = self
             .role
             .leader()

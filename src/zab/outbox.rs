@@ -1,15 +1,15 @@
 //! The connected peers, and the effects that the driver has not taken yet. A message is queued only
 //! for a connected peer.
 
-use super::ZabEffect;
 use super::protocol::message::{Encode, EncodedPeerMessage, ZabMessage};
+use super::{ZabEffect, ZabEvent, ZabOutput};
 use std::collections::{BTreeMap, VecDeque};
 
 #[derive(Default)]
 pub(crate) struct Outbox {
     /// The link version of each connected peer.
     peers: BTreeMap<u16, u16>,
-    effects: VecDeque<ZabEffect>,
+    outputs: VecDeque<ZabOutput>,
 }
 
 /// A state machine is copied and printed only between two inputs, when the driver has taken all
@@ -17,12 +17,12 @@ pub(crate) struct Outbox {
 impl Clone for Outbox {
     fn clone(&self) -> Outbox {
         assert!(
-            self.effects.is_empty(),
+            self.outputs.is_empty(),
             "effects must not be performed twice"
         );
         Outbox {
             peers: self.peers.clone(),
-            effects: VecDeque::new(),
+            outputs: VecDeque::new(),
         }
     }
 }
@@ -31,7 +31,7 @@ impl std::fmt::Debug for Outbox {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Outbox")
             .field("peers", &self.peers)
-            .field("effects", &self.effects.len())
+            .field("outputs", &self.outputs.len())
             .finish()
     }
 }
@@ -72,17 +72,22 @@ impl Outbox {
     pub(super) fn broadcast(&mut self, message: &ZabMessage<'_>, to: impl Fn(u16) -> bool) {
         let message = EncodedPeerMessage::new(message);
         let peers = self.peers.keys().copied().filter(|peer| to(*peer));
-        self.effects.extend(peers.map(|peer| ZabEffect::Send {
+        let sends = peers.map(|peer| ZabEffect::Send {
             peer,
             message: message.clone(),
-        }));
+        });
+        self.outputs.extend(sends.map(ZabOutput::Effect));
     }
 
     pub(super) fn push(&mut self, effect: ZabEffect) {
-        self.effects.push_back(effect);
+        self.outputs.push_back(ZabOutput::Effect(effect));
     }
 
-    pub(super) fn pop(&mut self) -> Option<ZabEffect> {
-        self.effects.pop_front()
+    pub(super) fn notify(&mut self, event: ZabEvent) {
+        self.outputs.push_back(ZabOutput::Event(event));
+    }
+
+    pub(super) fn pop(&mut self) -> Option<ZabOutput> {
+        self.outputs.pop_front()
     }
 }

@@ -1,12 +1,11 @@
-//! What the sequencer and operators can ask [`Zab`]. Nothing here changes its state.
+//! What the sequencer and the pipeline ask [`Zab`] for their decisions. Nothing here changes its state.
 
 use super::follower::FollowerState;
 use super::leader::LeaderState;
 use super::replication::learners::Learners;
 use super::role::ZabRole;
 use super::voting::quorum::Ensemble;
-use super::{HistoryConflict, LearnerStats, RoleStatus, Zab};
-use falconer_log::repair::MissingBatch;
+use super::{RoleStatus, Zab};
 use falconer_wire::batch::LogPosition;
 use falconer_wire::members::Members;
 use falconer_wire::zxid::Zxid;
@@ -70,35 +69,6 @@ impl Zab {
         }
     }
 
-    /// Explains to an operator why there is no leader, if this server knows.
-    pub fn no_leader_reason(&self) -> Option<String> {
-        match &self.role {
-            ZabRole::Repairing(repair) => Some(repair.to_string()),
-            _ if let Some(conflict) = self.cx.conflict => Some(conflict.to_string()),
-            ZabRole::Looking(looking) => looking.no_leader_reason(&self.cx),
-            ZabRole::Candidate(_) | ZabRole::Leader(_) | ZabRole::Follower(_) => None,
-        }
-    }
-
-    /// On a leader, explains why a voter with a higher priority does not lead.
-    pub fn preferred_leader_note(&self) -> Option<String> {
-        self.role.leader()?.preferred_leader_note(&self.cx)
-    }
-
-    /// Whether an operator has chosen this leader, which overrides the priorities.
-    pub fn is_chosen_leader(&self) -> bool {
-        self.cx.priorities.is_leader_chosen()
-    }
-
-    pub fn priority(&self) -> u32 {
-        self.cx.priorities.of(self.cx.me())
-    }
-
-    /// Returns the committed writes that this server has and the ensemble has lost.
-    pub fn conflict(&self) -> Option<HistoryConflict> {
-        self.cx.conflict
-    }
-
     pub fn election_timeout_ms(&self) -> u64 {
         self.cx.config.election_timeout_ms
     }
@@ -135,11 +105,6 @@ impl Zab {
 
     pub fn committed(&self) -> Zxid {
         self.cx.log.committed()
-    }
-
-    /// Returns the highest zxid that this server knows to be committed, which its log may lack.
-    pub fn known_commit(&self) -> Zxid {
-        self.committed().max(self.cx.watermarks.highest())
     }
 
     /// Returns the position of the last appended batch, which may not be durable yet.
@@ -181,27 +146,6 @@ impl Zab {
     /// Returns the zxid of the oldest snapshot that a learner is fetching.
     pub fn oldest_snapshot_sent(&self) -> Option<Zxid> {
         self.role.learners()?.oldest_snapshot_sent()
-    }
-
-    /// Returns how often this server has synchronized a learner without a snapshot.
-    pub fn diff_syncs(&self) -> u64 {
-        self.cx.diff_syncs
-    }
-
-    /// Returns the id and the epoch of the last leader that this server has seen replaced because it
-    /// crashed, hung or was cut off.
-    pub fn failed_leader(&self) -> Option<(u16, u32)> {
-        self.cx.transitions.failed_leader()
-    }
-
-    /// Whether the log is being repaired.
-    pub fn is_repairing(&self) -> bool {
-        self.role.repair().is_some()
-    }
-
-    /// Returns the next batch needed to repair the log.
-    pub fn missing(&self) -> Option<MissingBatch> {
-        self.role.repair()?.missing()
     }
 
     // ---- membership
@@ -343,12 +287,5 @@ impl Zab {
         self.role
             .leader()
             .is_some_and(|leader| leader.learners.get(peer).is_some())
-    }
-
-    /// Returns the learners of a leader, or the observers of a relay.
-    pub fn learners(&self) -> Vec<LearnerStats> {
-        self.role
-            .learners()
-            .map_or_else(Vec::new, |learners| learners.stats(&self.cx))
     }
 }

@@ -12,7 +12,7 @@ use super::replication::learners::Learners;
 use super::replication::repair::LogRepair;
 use super::timing::liveness::is_sign_of_life;
 use super::transitions::Cause;
-use super::{HistoryConflict, RoleChange, RoleStatus, ZabEffect};
+use super::{HistoryConflict, RoleChange, RoleStatus, ZabEvent};
 use falconer_wire::members::encode_optional_id;
 use std::collections::BTreeMap;
 
@@ -304,7 +304,7 @@ impl ZabRole {
                 },
                 |_| true,
             );
-            cx.outbox.push(ZabEffect::Change(RoleChange::Lost));
+            cx.outbox.notify(ZabEvent::RoleChange(RoleChange::Lost));
         }
 
         *self = ZabRole::Looking(looking);

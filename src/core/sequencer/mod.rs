@@ -19,6 +19,7 @@ mod leader;
 mod outbox;
 mod routing;
 mod session;
+mod status;
 
 pub use config::{ReapConfig, SequencerConfig, SequencerQueueLimits};
 pub use ensemble::frames::PeerMessage;
@@ -26,6 +27,7 @@ pub use ensemble::members::MembersConfig;
 pub use ensemble::message::{ForwardResponseCode, SequencerMessage};
 pub use session::deadlines;
 pub use session::local::LocalSessionConfig;
+pub use status::{SequencerQueueStats, SequencerStatus};
 
 pub use ensemble::server_lists::PendingListChange;
 pub(crate) use leader::pinned::{PinPressure, PinnedBudget};
@@ -35,15 +37,11 @@ pub use outbox::SequencerEffect;
 use crate::handoff::lease::ServerLease;
 use crate::handoff::message::ToSequencer;
 use context::{Now, SequencerContext};
-use falconer_log::EpochPromise;
-use falconer_log::repair::MissingBatch;
 use falconer_log::snapshot::SnapshotPointer;
 use falconer_tree::{TreeState, TreeView};
 use falconer_wire::batch::{Batch, LogPosition};
-use falconer_wire::members::Members;
 use falconer_wire::mutant;
-use falconer_wire::zxid::Zxid;
-use falconer_zab::{self as zab, LearnerStats, RoleStatus, Zab, ZabStartState};
+use falconer_zab::{RoleStatus, Zab, ZabStartState};
 use leader::leadership::Leader;
 use leader::ordering::Lookups;
 use leader::pacing::{ExpiryBacklog, LargeTxnPacing};
@@ -52,30 +50,7 @@ use session::activity::SessionActivity;
 use session::deadlines::SessionHolder;
 use session::lease::LeaseRenewal;
 use session::local::LocalSessions;
-use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// Replication statistics: see [`Sequencer::stats`].
-#[derive(Clone, Debug, Default)]
-pub struct SequencerStats {
-    pub epoch: u32,
-    /// Responses waiting for a quorum to confirm that this server is still the leader.
-    pub barriers_waiting: usize,
-    /// On a leader, the servers that follow it.
-    pub learners: Vec<LearnerStats>,
-}
-
-/// Current sizes of the sequencer's queues, in bytes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SequencerQueueStats {
-    pub proposed_bytes: usize,
-    pub forwarded_bytes: usize,
-    /// Size of the largest forwarded request.
-    pub longest_bytes: usize,
-    pub parked_bytes: usize,
-    /// How long the leader has been waiting for its own disk to confirm a write.
-    pub lag_ms: u64,
-}
 
 /// Orders, forwards and publishes writes.
 pub struct Sequencer {
@@ -151,6 +126,11 @@ impl Sequencer {
 
     // ---- queries
 
+    /// Returns the replication layer for its queries. Its inputs go through the sequencer.
+    pub fn zab(&self) -> &Zab {
+        &self.cx.zab
+    }
+
     /// Returns whether requests can be processed, as the leader or by forwarding to one.
     pub fn serves(&self) -> bool {
         match self.cx.zab.role_status() {
@@ -180,142 +160,12 @@ impl Sequencer {
         self.takes_clients() && !self.cx.zab.awaits_admission()
     }
 
-    /// Returns whether this server is a voter.
-    pub fn votes(&self) -> bool {
-        self.cx.zab.is_voter()
-    }
-
-    pub fn role_status(&self) -> RoleStatus {
-        self.cx.zab.role_status()
-    }
-
-    /// See [`Zab::no_leader_reason`].
-    pub fn no_leader_reason(&self) -> Option<String> {
-        let obstacle = self.cx.zab.no_leader_reason()?;
-        let is_new = |members: &&Members| {
-            members.get(self.cx.server()).is_none() && self.cx.zab.appended().zxid == Zxid::ZERO
-        };
-        if let Some(members) = self.cx.lists.reported().filter(is_new) {
-            let ids: Vec<String> = members
-                .servers()
-                .iter()
-                .map(|server| server.id.to_string())
-                .collect();
-            return Some(format!(
-                "this new server waits for the leader of the current members, servers {}. A \
-                 quorum of them must be running, and must admit this server by an edited server \
-                 list or `falconer members add`",
-                ids.join(", ")
-            ));
-        }
-        Some(
-            match self
-                .cx
-                .lists
-                .pending()
-                .filter(|_| self.conflict().is_none())
-            {
-                Some(_) => format!(
-                    "{obstacle}. The edited server list needs a quorum of the current voters too. \
-                     If they are gone for good, rebuild the ensemble with `falconer recover \
-                     --from-this-server`"
-                ),
-                None => obstacle,
-            },
-        )
-    }
-
-    /// Returns the committed writes that this server has and the ensemble has lost.
-    pub fn conflict(&self) -> Option<zab::HistoryConflict> {
-        self.cx.zab.conflict()
-    }
-
-    /// Returns whether the log has a corrupt range that must first be repaired from other servers.
-    pub fn is_repairing(&self) -> bool {
-        self.cx.zab.is_repairing()
-    }
-
-    /// Returns the next batch that the repair needs.
-    pub fn missing(&self) -> Option<MissingBatch> {
-        self.cx.zab.missing()
-    }
-
-    /// Returns whether a batch in the local log ends at `position`, with the same zxid and chain
-    /// hash.
-    pub fn has(&self, position: LogPosition) -> bool {
-        self.cx.zab.has(position)
-    }
-
-    pub fn committed(&self) -> Zxid {
-        self.cx.zab.committed()
-    }
-
-    /// After [`Sequencer::leave`], returns whether the other servers no longer wait for this one.
-    pub(crate) fn has_left(&self) -> bool {
-        self.cx.zab.has_left()
-    }
-
-    /// See [`Zab::held_by_others`].
-    pub(crate) fn held_by_others(&self) -> Option<Zxid> {
-        self.cx.zab.held_by_others()
-    }
-
-    /// Returns replication statistics.
-    pub fn stats(&self) -> SequencerStats {
-        SequencerStats {
-            epoch: self.cx.zab.epoch(),
-            barriers_waiting: self
-                .leader
-                .as_deref()
-                .map_or(0, |leader| leader.barriers.len()),
-            learners: self.cx.zab.learners(),
-        }
-    }
-
-    /// Returns the number of local sessions.
-    pub fn local_sessions(&self) -> usize {
-        self.local.len()
-    }
-
-    /// Returns the number of sessions that this server has expired since startup, as leader or as
-    /// owner of a local session.
-    pub fn sessions_expired(&self) -> u64 {
-        self.cx.expired
-    }
-
-    /// Returns the number of writes rejected by quotas while leading, by first path component,
-    /// since startup.
-    pub fn quota_refusals(&self) -> &BTreeMap<String, u64> {
-        self.cx.prepare.quotas.refused()
-    }
-
     /// Returns false if the caller must stop reading the shards' rings until the disk or the leader
     /// catches up, or a leader is elected.
     pub(crate) fn admits(&self) -> bool {
         self.cx.has_proposal_capacity()
             && self.cx.has_forward_capacity()
             && self.cx.parked.bytes() < self.cx.config.waiting.parked_bytes_max
-    }
-
-    /// Returns the current queue sizes.
-    pub fn waits(&self) -> SequencerQueueStats {
-        SequencerQueueStats {
-            proposed_bytes: self.cx.proposals.unpublished_bytes(),
-            forwarded_bytes: self.cx.in_flight.forwarded.bytes(),
-            longest_bytes: self.cx.in_flight.forwarded.longest_bytes(),
-            parked_bytes: self.cx.parked.bytes(),
-            lag_ms: self.cx.zab.lag_ms(),
-        }
-    }
-
-    /// Returns how long a leader may wait for its own disk to confirm a write.
-    pub fn disk_stall_ms(&self) -> u64 {
-        self.cx.zab.disk_stall_ms()
-    }
-
-    /// Returns the latest time at which the replication layer needs [`Sequencer::tick`].
-    pub fn deadline_ms(&self) -> u64 {
-        self.cx.zab.deadline_ms()
     }
 
     /// Returns each session with the time (on the `now_ms` clock) at which it expires unless it is
@@ -550,11 +400,6 @@ impl Sequencer {
         }
     }
 
-    /// Whether writes that could grow the tree are rejected for lack of memory on some member.
-    pub fn is_tree_full(&self) -> bool {
-        self.cx.memory.is_full()
-    }
-
     /// Returns false if the current tree must be freed before a snapshot of this size is loaded.
     pub(crate) fn can_load_beside(&self, tree_bytes: usize, snapshot_bytes: u64) -> bool {
         self.cx.memory.can_load_beside(tree_bytes, snapshot_bytes)
@@ -655,12 +500,6 @@ impl Sequencer {
     /// Reports that the local log is durable up to `position`.
     pub fn on_durable(&mut self, position: LogPosition, now_ms: u64) {
         self.cx.zab.on_durable(position, now_ms);
-        self.drain_zab_effects(now_ms);
-    }
-
-    /// Reports that a promise is durable.
-    pub fn promised(&mut self, promise: EpochPromise, now_ms: u64) {
-        self.cx.zab.promised_durably(promise, now_ms);
         self.drain_zab_effects(now_ms);
     }
 

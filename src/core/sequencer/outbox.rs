@@ -21,8 +21,7 @@ pub enum SequencerEffect {
     },
     /// The new membership. The host keeps connections to these servers.
     Members(Members),
-    /// A log or network effect of the replication layer. Never a commit or a role change, which the
-    /// sequencer handles itself.
+    /// I/O for the replication layer.
     Replication(ZabEffect),
 }
 

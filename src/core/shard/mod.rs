@@ -55,6 +55,23 @@ use limits::client_limit::ClientLimit;
 use std::sync::Arc;
 
 /// Serves the client connections of one core.
+///
+/// The server's event loop, the simulator and `solo` host it. Each loop iteration calls, in this
+/// order:
+///
+/// | Step | Methods |
+/// |---|---|
+/// | Begin | [`Shard::begin_iteration`] |
+/// | Output of the pipeline | [`Shard::on_sequencer_message`], then [`Shard::apply_in_sequence`] |
+/// | Other threads | [`Shard::evict`], [`Shard::replace_state`], [`Shard::leave`], [`Shard::long_reply`] |
+/// | Sockets | [`Shard::accept`], [`Shard::receive`], [`Shard::sent`], [`Shard::closed`] |
+/// | Time | [`Shard::tick`], if it is due |
+/// | Requests | [`Shard::submits`], [`Shard::resume`], and [`Shard::submits`] again |
+/// | Actions | [`Shard::next_action`], [`Shard::take_output`], [`Shard::next_long_read`] |
+/// | End | [`Shard::end_iteration`], if it [has responses](Shard::has_responses) |
+///
+/// The host may then sleep until [`Shard::wake_ms`]. The other methods serve operators and tests,
+/// at any time between these steps.
 pub struct Shard {
     cx: ShardContext,
     handshakes: session::handshakes::Handshakes,

@@ -182,8 +182,7 @@ impl CoreLoop {
                 (CoreMessage::Report { to, word }, pipeline) => {
                     let mut report = self.shard.report(word, now);
                     if let Some(pipeline) = pipeline {
-                        report.replication = pipeline.replication(now);
-                        pipeline.report_times(&mut report);
+                        pipeline.add_to_report(&mut report, now);
                         if word == *b"dump" {
                             report.lists.session_expiries = pipeline.session_expiries(now);
                         }

@@ -306,7 +306,7 @@ impl SimProcess {
             load_permit: load_permit.clone(),
         };
         let pipeline = Pipeline::new(parts, now.ms);
-        let view = pipeline.sequencer().replication_view(true);
+        let view = pipeline.replication_view();
         let loaded_line = view.line_of(settings.server, known.as_ref());
         let roster = roster(settings, loaded_line, found.tail.zxid > Zxid::ZERO);
         let journal = pipeline.journal();
@@ -575,12 +575,7 @@ impl SimProcess {
         self.links.end_turn();
         self.scrubbing = self.pipeline.next_scrub(now);
         if let Some((roster, _)) = &mut self.roster {
-            roster.update(
-                &self
-                    .pipeline
-                    .sequencer()
-                    .replication_view(self.pipeline.journal().durable().zxid > Zxid::ZERO),
-            );
+            roster.update(&self.pipeline.replication_view());
         }
     }
 

@@ -20,7 +20,7 @@ impl World {
     pub(super) fn outs(&mut self, server: u16, incarnation: u64, outs: Vec<ProcessEffect>) {
         if let Some(process) = &self.machines[&server].process {
             self.invariants
-                .commits(server, process.pipeline.sequencer().committed());
+                .commits(server, process.pipeline.sequencer().zab().committed());
         }
         for out in outs {
             match out {

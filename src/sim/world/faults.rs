@@ -39,10 +39,11 @@ impl World {
         if server > 0 {
             return Some(server);
         }
-        let epoch = |m: &SimMachine| match m.process.as_ref()?.pipeline.sequencer().role_status() {
-            RoleStatus::Leading { epoch, .. } => Some(epoch),
-            _ => None,
-        };
+        let epoch =
+            |m: &SimMachine| match m.process.as_ref()?.pipeline.sequencer().zab().role_status() {
+                RoleStatus::Leading { epoch, .. } => Some(epoch),
+                _ => None,
+            };
         self.machines
             .iter()
             .filter_map(|(server, m)| Some((epoch(m)?, *server)))

@@ -40,7 +40,8 @@ impl World {
             .expect("the leader runs")
             .pipeline
             .sequencer()
-            .stats()
+            .zab()
+            .status()
             .learners;
         let is_ready = |(id, process): &(u16, &SimProcess)| {
             let is_counted = *id == leader

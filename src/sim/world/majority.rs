@@ -40,8 +40,8 @@ impl World {
         };
         let may_reject = self.plan.limited_server.is_some_and(is_member)
             && tree.memory_bytes() - tree.view().pinned_bytes() > *LOW_TREE_LIMIT;
-        let commits =
-            sequencer.committed() > progress.committed || sequencer.waits().proposed_bytes == 0;
+        let commits = sequencer.zab().committed() > progress.committed
+            || sequencer.waits().proposed_bytes == 0;
         // An operator may make the limited server one of two voters, and then no majority is
         // healthy.
         let is_needed = self
@@ -49,11 +49,11 @@ impl World {
             .limited_server
             .is_some_and(|limited| !self.invariants.is_quorum(|other| other != limited));
         if is_needed
-            || (sequencer.proposes() && commits && (may_reject || !sequencer.is_tree_full()))
+            || (sequencer.proposes() && commits && (may_reject || !sequencer.status().is_tree_full))
         {
             *progress = MajorityProgress {
                 at_us: self.now_us,
-                committed: sequencer.committed(),
+                committed: sequencer.zab().committed(),
             };
         }
         let outage_us = self.now_us - progress.at_us;

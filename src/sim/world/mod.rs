@@ -541,13 +541,13 @@ impl World {
         self.check_lease_closes(server, &mut process);
         self.report_durable_state(server, &mut process);
         let outs = std::mem::take(&mut process.outs);
-        let leads = match process.pipeline.sequencer().role_status() {
+        let leads = match process.pipeline.sequencer().zab().role_status() {
             RoleStatus::Leading { epoch, .. } => Some(epoch),
             _ => None,
         };
         if let Some(epoch) = leads {
             self.invariants.leads(server, epoch, |position| {
-                process.pipeline.sequencer().has(position)
+                process.pipeline.sequencer().zab().has(position)
             });
             self.check_version(server, process.pipeline.journal().superblock().version);
             self.claim_epoch(server, epoch);
@@ -721,7 +721,7 @@ impl World {
         let waits = sequencer.waits();
         let forwards = waits.forwarded_bytes - waits.longest_bytes <= forwarded_bytes_max;
         let heartbeat_ms = self.plan.election_timeout_ms / 6 + 50;
-        let keeps_up = waits.lag_ms <= sequencer.disk_stall_ms() + heartbeat_ms;
+        let keeps_up = waits.lag_ms <= sequencer.zab().disk_stall_ms() + heartbeat_ms;
         let proposes = waits.proposed_bytes <= proposed_bytes_max + 2 * BATCH_BYTES_POOLED;
         let windows_bytes =
             usize::from(self.plan.servers()) * (forwarded_bytes_max + REQUEST_BYTES_MAX);

@@ -53,7 +53,7 @@ impl World {
 
     fn is_starting_epoch(&self, server: u16, process: &SimProcess) -> bool {
         let (_, hung_until_us) = self.machines[&server].paused_thread;
-        let role = process.pipeline.sequencer().role_status();
+        let role = process.pipeline.sequencer().zab().role_status();
         self.now_us >= hung_until_us
             && matches!(
                 role,

@@ -14,8 +14,10 @@ impl World {
         };
         self.lacks_quota = self.lacks_quota
             && !pipelines().any(|at| {
-                matches!(at.sequencer().role_status(), RoleStatus::Leading { .. })
-                    && at.tree().view().has_quotas()
+                matches!(
+                    at.sequencer().zab().role_status(),
+                    RoleStatus::Leading { .. }
+                ) && at.tree().view().has_quotas()
             });
         self.lacks_quota
     }

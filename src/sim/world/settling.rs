@@ -61,7 +61,12 @@ impl World {
 
     fn preferred_leader_note(&self) -> Option<String> {
         let leader = self.machines[&self.fault_target(0)?].process.as_ref()?;
-        leader.pipeline.sequencer().zab().preferred_leader_note()
+        leader
+            .pipeline
+            .sequencer()
+            .zab()
+            .status()
+            .preferred_leader_note
     }
 
     /// Returns a voter with disk space whose priority is above the leader's, unless a client has
@@ -76,12 +81,12 @@ impl World {
             .map(|(_, pipeline)| pipeline.sequencer().zab())
             .find(|zab| matches!(zab.role_status(), RoleStatus::Leading { .. }))?;
         let mut voters = running().filter(|(_, pipeline)| {
-            pipeline.sequencer().votes() && !pipeline.journal().space_low()
+            pipeline.sequencer().zab().is_voter() && !pipeline.journal().space_low()
         });
         voters
             .find(|(_, pipeline)| {
-                pipeline.sequencer().zab().priority() > leader.priority()
-                    && !leader.is_chosen_leader()
+                pipeline.sequencer().zab().status().priority > leader.status().priority
+                    && !leader.status().is_chosen_leader
             })
             .map(|(id, _)| id)
     }
@@ -97,7 +102,7 @@ impl World {
         self.machines[&server]
             .process
             .as_ref()
-            .is_some_and(|process| process.pipeline.sequencer().is_repairing())
+            .is_some_and(|process| process.pipeline.sequencer().zab().status().is_repairing)
     }
 
     /// Whether no running server has the batch that any server under repair needs next. True if no
@@ -120,8 +125,14 @@ impl World {
             .values()
             .filter_map(|machine| Some(machine.process.as_ref()?.pipeline.sequencer()));
         sequencers
-            .filter(|sequencer| sequencer.is_repairing())
-            .all(|sequencer| sequencer.missing().is_some_and(|missing| !has(missing)))
+            .filter(|sequencer| sequencer.zab().status().is_repairing)
+            .all(|sequencer| {
+                sequencer
+                    .zab()
+                    .status()
+                    .missing
+                    .is_some_and(|missing| !has(missing))
+            })
     }
 
     /// Whether the servers with intact disks no longer form a quorum, in which case the ensemble
@@ -230,7 +241,7 @@ impl World {
             .machines
             .values()
             .filter_map(|m| m.process.as_ref())
-            .map(|p| p.pipeline.sequencer().local_sessions());
+            .map(|p| p.pipeline.sequencer().status().local_sessions);
         assert_eq!(
             self.checker.open_sessions() + local.sum::<usize>(),
             0,
@@ -248,7 +259,7 @@ impl World {
                 .map(|process| process.pipeline.sequencer());
             sequencer.is_some_and(|sequencer| {
                 matches!(
-                    sequencer.role_status(),
+                    sequencer.zab().role_status(),
                     RoleStatus::Leading {
                         established: true,
                         ..
@@ -282,7 +293,7 @@ impl World {
                     .iter()
                     .map(|s| s.shard.applied().to_string())
                     .collect();
-                let standing = p.pipeline.sequencer().role_status();
+                let standing = p.pipeline.sequencer().zab().role_status();
                 let serves = p.pipeline.sequencer().serves();
                 let promise = p.pipeline.journal().superblock().promise();
                 let tail = p.pipeline.journal().durable().zxid;
@@ -298,7 +309,9 @@ impl World {
                 let obstacle = p
                     .pipeline
                     .sequencer()
-                    .no_leader_reason()
+                    .status()
+                    .zab
+                    .no_leader_reason
                     .unwrap_or_default();
                 format!(
                     "server {server} {standing:?} serves {serves} {promise:x?} durable {tail} \

@@ -20,7 +20,7 @@ use falconer_wire::request::AclList;
 use falconer_wire::zxid::Zxid;
 use falconer_zab::message::EncodedPeerMessage;
 use falconer_zab::quorum::Ensemble;
-use falconer_zab::{RoleStatus, ZabConfig, ZabEffect, ZabStartState};
+use falconer_zab::{RoleStatus, ZabCompletion, ZabConfig, ZabEffect, ZabStartState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -116,7 +116,7 @@ impl TestEnsemble {
         for _ in 0..1000 {
             self.now_ms += 10;
             let leads = matches!(
-                self.members[&leader].sequencer.role_status(),
+                self.members[&leader].sequencer.zab().role_status(),
                 RoleStatus::Leading { .. }
             );
             for id in (1..=3).filter(|id| leads || *id == leader) {
@@ -130,7 +130,7 @@ impl TestEnsemble {
                 .all(|(id, member)| *id == self.cut || member.sequencer.serves())
             {
                 return assert!(matches!(
-                    self.members[&leader].sequencer.role_status(),
+                    self.members[&leader].sequencer.zab().role_status(),
                     RoleStatus::Leading { .. }
                 ));
             }
@@ -197,7 +197,7 @@ impl TestEnsemble {
                 ..
             } => {}
             SequencerEffect::Replication(ZabEffect::Promise(promise)) => {
-                sequencer.promised(promise, self.now_ms)
+                sequencer.complete(ZabCompletion::Promised(promise), self.now_ms)
             }
             SequencerEffect::Replication(ZabEffect::Send { peer, message })
                 if ![id, peer].contains(&self.cut) =>
@@ -450,7 +450,7 @@ fn a_late_request_does_not_recreate_a_session() {
     assert_eq!(
         (
             sessions(&ensemble),
-            ensemble.members[&1].sequencer.local_sessions()
+            ensemble.members[&1].sequencer.status().local_sessions
         ),
         ([1; 3], 0)
     );
@@ -476,7 +476,7 @@ fn a_late_request_does_not_recreate_a_session() {
             sequencer, state, ..
         } = ensemble.members.get_mut(&3).unwrap();
         let forward = SequencerMessage::Forward {
-            epoch: sequencer.stats().epoch,
+            epoch: sequencer.zab().status().epoch,
             boot: 1,
             shard: 0,
             submit: &submit.record(),
@@ -511,7 +511,7 @@ fn a_transfer_request_deposes_at_most_one_leader() {
     let session = ensemble.create_session(&mut client);
     let leads = |ensemble: &TestEnsemble, id: u16| {
         matches!(
-            ensemble.members[&id].sequencer.role_status(),
+            ensemble.members[&id].sequencer.zab().role_status(),
             RoleStatus::Leading { .. }
         )
     };
@@ -604,7 +604,7 @@ fn a_local_session_moves_during_its_upgrade() {
     }
     .record();
     let forward = SequencerMessage::Forward {
-        epoch: sequencer.stats().epoch,
+        epoch: sequencer.zab().status().epoch,
         boot: 1,
         shard: 0,
         submit: &attach,
@@ -714,8 +714,9 @@ fn with_hung_log() -> (TestEnsemble, impl FnMut(&mut TestEnsemble)) {
 #[test]
 fn a_follower_whose_log_hangs_applies_commits_but_acknowledges_none() {
     let (mut ensemble, mut write) = with_hung_log();
-    let unacknowledged_txns =
-        |ensemble: &TestEnsemble| ensemble.members[&3].sequencer.stats().learners[0].behind_txns;
+    let unacknowledged_txns = |ensemble: &TestEnsemble| {
+        ensemble.members[&3].sequencer.zab().status().learners[0].behind_txns
+    };
     write(&mut ensemble);
     write(&mut ensemble);
     assert_eq!(ensemble.version(1, "/a"), 2);

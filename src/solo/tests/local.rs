@@ -30,7 +30,7 @@ fn server(upgrading: bool) -> SoloServer {
 }
 
 fn local_sessions(server: &SoloServer) -> usize {
-    server.pipeline.sequencer().local_sessions()
+    server.pipeline.sequencer().status().local_sessions
 }
 
 #[test]

@@ -14,7 +14,7 @@ use super::replication::learners::Learners;
 use super::role::{NextRole, PreVoteDelay};
 use super::transitions::Cause;
 use super::voting::voters;
-use super::{RoleChange, RoleStatus, ZabEffect};
+use super::{RoleChange, RoleStatus, ZabEffect, ZabEvent};
 use falconer_log::EpochPromise;
 use falconer_log::snapshot::SnapshotPointer;
 use falconer_wire::batch::LogPosition;
@@ -138,7 +138,7 @@ impl FollowerState {
             cx.ended = cx.ended.max(self.epoch);
         }
         cx.transitions.has_leader_failed = cause.is_leader_failure();
-        cx.outbox.push(ZabEffect::Change(RoleChange::Lost));
+        cx.outbox.notify(ZabEvent::RoleChange(RoleChange::Lost));
     }
 
     pub(super) fn assert_invariants(&self, cx: &ZabContext) {
@@ -644,7 +644,7 @@ impl FollowerState {
             cx.timeouts.on_leader_established();
             cx.transitions
                 .record(self.status(), self.epoch, Cause::FirstRecordCommitted);
-            cx.outbox.push(ZabEffect::Change(RoleChange::Follow {
+            cx.outbox.notify(ZabEvent::RoleChange(RoleChange::Follow {
                 epoch: self.epoch,
                 leader: self.leader,
             }));

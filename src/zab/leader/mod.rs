@@ -21,7 +21,7 @@ use super::timing::liveness::OwnStall;
 use super::timing::timeouts::Silence;
 use super::transitions::Cause;
 use super::voting::watermarks::AckWatermark;
-use super::{RoleChange, RoleStatus, ZabEffect};
+use super::{RoleChange, RoleStatus, ZabEvent};
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
 use preference::PreferredVoters;
@@ -109,7 +109,7 @@ impl LeaderState {
         cx.transitions
             .record(leader.status(), epoch, Cause::VotesGranted);
         cx.outbox
-            .push(ZabEffect::Change(RoleChange::Lead { epoch }));
+            .notify(ZabEvent::RoleChange(RoleChange::Lead { epoch }));
 
         for (peer, vote) in votes {
             leader.learners.start_sync(cx, *peer, vote);

@@ -175,7 +175,9 @@ fn a_snapshot_replaces_the_batches_that_are_ahead_of_the_log() {
 fn the_log_gets_the_batches_that_are_ahead_of_it_if_a_snapshot_fails() {
     let mut test = AheadOfLog::new();
     test.receive_snapshot();
-    test.net.zab(test.follower).snapshot_failed();
+    test.net
+        .zab(test.follower)
+        .complete(ZabCompletion::SnapshotFailed, 0);
     test.net.stalled.clear();
     test.net.wait(1000);
 

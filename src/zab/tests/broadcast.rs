@@ -122,7 +122,7 @@ fn a_follower_reconnects_when_its_sync_stalls() {
     let Some(ZabEffect::Promise(promise)) = net.zab(1).next_effect() else {
         panic!("a promise comes first")
     };
-    net.zab(1).promised_durably(promise, 0);
+    net.zab(1).complete(ZabCompletion::Promised(promise), 0);
     assert!(
         matches!(
             net.zab(1).next_effect(),

@@ -41,7 +41,7 @@ fn lost_after(ensemble: &[(u32, u32)], returning: ZabStartState) -> Option<Zxid>
     net.wait(2000);
     assert_eq!(net.leader(), Some(leader));
     assert_eq!(net.servers[&RETURNING].truncated, []);
-    let conflict = net.zab(RETURNING).conflict()?;
+    let conflict = net.zab(RETURNING).status().conflict?;
     assert_eq!(net.given_up, Some(vec![(RETURNING, leader.0)]));
     Some(conflict.shared)
 }

@@ -182,7 +182,8 @@ fn a_server_with_a_replaced_disk_joins_quorums_after_admission() {
     );
     let counts = |net: &mut ZabTestNet| {
         net.zab(leader)
-            .learners()
+            .status()
+            .learners
             .iter()
             .find(|l| l.server == 1)
             .unwrap()

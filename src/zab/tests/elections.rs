@@ -183,7 +183,8 @@ fn a_vote_is_persisted_before_it_is_sent_and_granted_once_per_epoch() {
         net.zab(1).next_effect().is_none(),
         "no vote is sent before the promise is durable"
     );
-    net.zab(1).promised_durably(promise, now_ms);
+    net.zab(1)
+        .complete(ZabCompletion::Promised(promise), now_ms);
     let granted = |effect| match effect {
         Some(ZabEffect::Send { message, peer }) => {
             match ZabMessage::decode(&message.head[4..]).unwrap() {
@@ -246,7 +247,7 @@ fn a_delayed_vote_says_nothing_about_the_disk() {
 fn only_a_leader_that_is_replaced_without_stepping_down_has_failed() {
     let failed = |net: &mut ZabTestNet| -> BTreeSet<(u16, u32)> {
         (1..=3)
-            .filter_map(|id| net.zab(id).failed_leader())
+            .filter_map(|id| net.zab(id).status().failed_leader)
             .collect()
     };
     let (mut net, first, _, followers) = led(500);

@@ -178,8 +178,24 @@ impl ZabTestNet {
         }
         server.zab.flush(now_ms);
         server.zab.assert_invariants();
-        while let Some(effect) = self.servers.get_mut(&id).unwrap().zab.next_effect() {
-            self.effect(id, effect);
+        while let Some(output) = self.zab(id).next_output() {
+            match output {
+                ZabOutput::Event(event) => self.event(id, event),
+                ZabOutput::Effect(effect) => self.effect(id, effect),
+            }
+        }
+    }
+
+    fn event(&mut self, id: u16, event: ZabEvent) {
+        let server = self.servers.get_mut(&id).unwrap();
+        match event {
+            ZabEvent::Commit(batch) => server.published.push(batch.position().zxid),
+            ZabEvent::RoleChange(change) => {
+                server.changes.push(change);
+                if let RoleChange::Lead { epoch } = change {
+                    self.propose(id, Zxid::begin(epoch));
+                }
+            }
         }
     }
 
@@ -195,10 +211,11 @@ impl ZabTestNet {
             }
             ZabEffect::Send { .. } => {}
             ZabEffect::Promise(promise) => {
-                server.zab.promised_durably(promise, now_ms);
+                server
+                    .zab
+                    .complete(ZabCompletion::Promised(promise), now_ms);
             }
             ZabEffect::Truncate(to) => server.truncated.push(to),
-            ZabEffect::Commit(batch) => server.published.push(batch.position().zxid),
             ZabEffect::ReadBatches { after, token } => {
                 server.log_reads += 1;
                 let log: Vec<Batch> = server
@@ -207,13 +224,14 @@ impl ZabTestNet {
                     .filter(|b| b.position().zxid > after.zxid)
                     .map(|b| copy(b))
                     .collect();
-                server.zab.on_batches_read(token, Some(log), now_ms);
+                server.zab.complete(
+                    ZabCompletion::BatchesRead {
+                        token,
+                        batches: Some(log),
+                    },
+                    now_ms,
+                );
             }
-            ZabEffect::Change(RoleChange::Lead { epoch }) => {
-                server.changes.push(RoleChange::Lead { epoch });
-                self.propose(id, Zxid::begin(epoch));
-            }
-            ZabEffect::Change(change) => server.changes.push(change),
             ZabEffect::Disconnect { peer, why } => {
                 self.given_up
                     .as_mut()
@@ -327,4 +345,14 @@ fn led(after_ms: u64) -> (ZabTestNet, u16, u32, Vec<u16>) {
         epoch,
         (1..=3).filter(|id| *id != leader).collect(),
     )
+}
+
+impl Zab {
+    /// Returns the next effect, for a test that takes the place of the network. Drops events.
+    fn next_effect(&mut self) -> Option<ZabEffect> {
+        std::iter::from_fn(|| self.next_output()).find_map(|output| match output {
+            ZabOutput::Effect(effect) => Some(effect),
+            ZabOutput::Event(_) => None,
+        })
+    }
 }

@@ -79,7 +79,7 @@ fn recovery_is_advised_only_without_a_quorum_of_intact_disks() {
     );
     let mut net = restart(3, &[1], &[3]);
     for server in [1, 2] {
-        let reason = net.zab(server).no_leader_reason().unwrap();
+        let reason = net.zab(server).status().no_leader_reason.unwrap();
         let parts = [
             "cannot vote yet: 1.",
             "replication.rollback_protection",
@@ -88,7 +88,11 @@ fn recovery_is_advised_only_without_a_quorum_of_intact_disks() {
         ];
         assert!(parts.iter().all(|part| reason.contains(part)), "{reason}");
     }
-    let reason = restart(3, &[], &[3]).zab(1).no_leader_reason().unwrap();
+    let reason = restart(3, &[], &[3])
+        .zab(1)
+        .status()
+        .no_leader_reason
+        .unwrap();
     assert!(
         reason.contains("rollback_protection is on")
             && reason.contains("no response from: 3")
@@ -120,7 +124,7 @@ fn rollback_protection_names_the_server_that_it_waits_for() {
     net.cut = BTreeSet::from([1]);
     net.wait(2000);
     for server in [2, 3] {
-        let reason = net.zab(server).no_leader_reason().unwrap();
+        let reason = net.zab(server).status().no_leader_reason.unwrap();
         assert!(
             reason.contains("server 1, which has reported the longest log, is not responding")
                 && !reason.contains("recover"),
@@ -149,7 +153,8 @@ fn a_list_without_the_first_voters_elects_no_leader() {
     net.wait(2000);
     assert!(
         net.zab(1)
-            .no_leader_reason()
+            .status()
+            .no_leader_reason
             .is_some_and(|reason| reason.contains("its list omits: 2, 3"))
     );
 }

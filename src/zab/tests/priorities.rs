@@ -46,7 +46,8 @@ fn the_highest_priority_gets_the_leadership_in_one_transfer_and_keeps_it() {
     assert_eq!(leaders(&mut net, 900), [3]);
     assert!(
         net.zab(3)
-            .preferred_leader_note()
+            .status()
+            .preferred_leader_note
             .unwrap()
             .ends_with("it must keep up for another 1 s")
     );
@@ -69,7 +70,7 @@ fn a_full_disk_or_a_missing_link_keeps_the_preferred_server_from_leading() {
     net.zab(1).set_full(true);
     assert_eq!(leaders(&mut net, 2000), [3]);
     assert_eq!(
-        net.zab(3).preferred_leader_note().unwrap(),
+        net.zab(3).status().preferred_leader_note.unwrap(),
         "server 1 has a higher priority, but its disk is full"
     );
     net.zab(1).set_full(false);
@@ -78,7 +79,8 @@ fn a_full_disk_or_a_missing_link_keeps_the_preferred_server_from_leading() {
     assert_eq!(leaders(&mut net, 2000), [3]);
     assert!(
         net.zab(3)
-            .preferred_leader_note()
+            .status()
+            .preferred_leader_note
             .unwrap()
             .ends_with("it has no link to server 2")
     );
@@ -91,7 +93,7 @@ fn no_transfer_leaves_an_observer_without_its_leader() {
         net.zab(1).peer_down(4, 0);
         net.zab(4).peer_down(1, 0);
         assert_eq!(leaders(&mut net, 2000), [3], "{priorities:?}");
-        let note = net.zab(3).preferred_leader_note().unwrap();
+        let note = net.zab(3).status().preferred_leader_note.unwrap();
         assert!(note.ends_with("it has no link to server 4"), "{note}");
         let now_ms = net.now_ms;
         net.zab(1).peer_up(4, link_version::CURRENT, now_ms);
@@ -108,7 +110,8 @@ fn a_server_that_asks_for_the_leadership_keeps_it_until_it_yields() {
     assert_eq!(leaders(&mut net, 4000).last(), Some(&2));
     assert!(
         net.zab(2)
-            .preferred_leader_note()
+            .status()
+            .preferred_leader_note
             .unwrap()
             .ends_with("an operator has chosen the current leader")
     );

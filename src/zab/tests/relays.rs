@@ -34,7 +34,8 @@ impl ZabTestNet {
         for (id, server) in &self.servers {
             for learner in server
                 .zab
-                .learners()
+                .status()
+                .learners
                 .iter()
                 .filter(|learner| learner.fed_by == 0 && !learner.is_voter)
             {
@@ -78,7 +79,7 @@ fn observers_are_spread_over_the_followers_and_cost_the_leader_nothing() {
     }
     net.writes_reach_all(leader, Zxid::new(epoch, 1));
     net.wait(1000);
-    let seen = net.zab(leader).learners();
+    let seen = net.zab(leader).status().learners;
     assert_eq!(seen.len(), 8);
     assert!(
         seen.iter()
@@ -169,7 +170,8 @@ fn a_relayed_observer_can_be_promoted() {
     assert!(net.zab(4).is_voter());
     assert!(
         net.zab(leader)
-            .learners()
+            .status()
+            .learners
             .iter()
             .any(|learner| learner.server == 4 && learner.fed_by == 0 && learner.is_voter)
     );

@@ -95,6 +95,6 @@ fn rollback_protection_names_the_missing_removal() {
     let mut net = protected_before_removal();
     net.cut = BTreeSet::from([3]);
     net.wait(2000);
-    let reason = net.zab(1).no_leader_reason().unwrap();
+    let reason = net.zab(1).status().no_leader_reason.unwrap();
     assert!(reason.contains("lacks the removal of server 3"), "{reason}");
 }

@@ -43,7 +43,7 @@ fn a_stopping_leader_is_replaced_before_the_election_timeout() {
         Some(&RoleChange::Lost),
         "a stopping server does not follow"
     );
-    let learners = net.zab(new).learners();
+    let learners = net.zab(new).status().learners;
     assert!(
         learners.len() == 1
             && learners[0].synced

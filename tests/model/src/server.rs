@@ -15,7 +15,9 @@ use falconer_wire::{data_format, link_version};
 use falconer_zab::explore::{CURRENT_ROUND, Drawn, ExploredZab, NOW_MS, Timeout};
 use falconer_zab::message::{Decode, EncodedPeerMessage, EpochKind, ZabMessage};
 use falconer_zab::positions::Positions;
-use falconer_zab::{RoleChange, RoleStatus, ZabConfig, ZabEffect, ZabStartState};
+use falconer_zab::{
+    RoleChange, RoleStatus, ZabCompletion, ZabConfig, ZabEffect, ZabEvent, ZabOutput, ZabStartState,
+};
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Input {
@@ -277,7 +279,7 @@ impl Server {
                         "A1: the promised epoch decreases"
                     );
                     self.disk.promise = promise;
-                    zab.promised_durably(promise, NOW_MS);
+                    zab.complete(ZabCompletion::Promised(promise), NOW_MS);
                 }
             }
             Input::Timeout(timeout) => self.zab.expire(timeout),
@@ -402,8 +404,15 @@ impl Server {
         sent: &mut Vec<(u16, EncodedPeerMessage)>,
     ) -> bool {
         let mut has_performed = false;
-        while let Some(effect) = self.zab.0.next_effect() {
+        while let Some(output) = self.zab.0.next_output() {
             has_performed = true;
+            let effect = match output {
+                ZabOutput::Effect(effect) => effect,
+                ZabOutput::Event(event) => {
+                    self.on_event(event, shared, outputs);
+                    continue;
+                }
+            };
             match effect {
                 ZabEffect::Send { peer, message } => {
                     self.check_message(peer, &message, &shared.logs, outputs);
@@ -421,32 +430,17 @@ impl Server {
                     self.appended = to;
                     self.durable = to;
                 }
-                ZabEffect::Commit(batch) => outputs.push(Output::Commits(
-                    shared.logs.with_chain(batch.position().chain),
-                )),
                 ZabEffect::ReadBatches { after, token } => {
                     let batches = shared
                         .logs
                         .batches(self.durable)
                         .filter(|batch| batch.position().zxid > after.zxid);
-                    self.zab.0.on_batches_read(
-                        token,
-                        Some(batches.map(|batch| Batch::clone(batch)).collect()),
-                        NOW_MS,
-                    );
+                    let batches = Some(batches.map(|batch| Batch::clone(batch)).collect());
+                    self.zab
+                        .0
+                        .complete(ZabCompletion::BatchesRead { token, batches }, NOW_MS);
                 }
                 ZabEffect::Quarantine => outputs.push(Output::Quarantine),
-                ZabEffect::Change(RoleChange::Lead { epoch }) => {
-                    outputs.push(Output::Leads(epoch, self.appended));
-                    self.reconfig = self.reconfig.or(self
-                        .zab
-                        .0
-                        .changes_members()
-                        .then(|| self.zab.0.members_version()));
-                    self.propose(Op::NewEpoch { leader: self.id() }, shared);
-                }
-                ZabEffect::Change(RoleChange::Lost) => self.reconfig = None,
-                ZabEffect::Change(RoleChange::Follow { .. }) => {}
                 ZabEffect::ReadSnapshot { .. }
                 | ZabEffect::WriteSnapshot { .. }
                 | ZabEffect::FindRepairBatch { .. }
@@ -456,6 +450,25 @@ impl Server {
             }
         }
         has_performed
+    }
+
+    fn on_event(&mut self, event: ZabEvent, shared: &mut Shared, outputs: &mut Vec<Output>) {
+        match event {
+            ZabEvent::Commit(batch) => outputs.push(Output::Commits(
+                shared.logs.with_chain(batch.position().chain),
+            )),
+            ZabEvent::RoleChange(RoleChange::Lead { epoch }) => {
+                outputs.push(Output::Leads(epoch, self.appended));
+                self.reconfig = self.reconfig.or(self
+                    .zab
+                    .0
+                    .changes_members()
+                    .then(|| self.zab.0.members_version()));
+                self.propose(Op::NewEpoch { leader: self.id() }, shared);
+            }
+            ZabEvent::RoleChange(RoleChange::Lost) => self.reconfig = None,
+            ZabEvent::RoleChange(RoleChange::Follow { .. }) => {}
+        }
     }
 
     /// Checks that a message reports only durable state (D1 to D3), and that it is no second vote

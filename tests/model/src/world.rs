@@ -142,7 +142,7 @@ impl World {
             let disk = &servers[state].disk;
             let role = zab.role_status();
             let last = zab.appended().zxid;
-            let reason = zab.no_leader_reason().unwrap_or_default();
+            let reason = zab.status().no_leader_reason.unwrap_or_default();
             format!(
                 "    {}: {role:?}, disk {}, log up to {last}, {:?} {reason}\n",
                 zab.server(),

@@ -163,7 +163,10 @@ impl Pipeline {
 
     fn is_catching_up(&self) -> bool {
         !self.sequencer.has_caught_up()
-            && matches!(self.sequencer.role_status(), RoleStatus::Following { .. })
+            && matches!(
+                self.sequencer.zab().role_status(),
+                RoleStatus::Following { .. }
+            )
     }
 
     fn send_to_stage(&mut self, step: Step) {

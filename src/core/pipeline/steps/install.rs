@@ -15,6 +15,7 @@ use crate::pipeline::tree::AppliedTree;
 use crate::pipeline::work::BackgroundTask;
 use falconer_log::snapshot::SnapshotPointer;
 use falconer_tree::TreeState;
+use falconer_zab::ZabCompletion;
 
 /// Progress of a snapshot installation.
 pub(super) struct SnapshotInstall {
@@ -63,7 +64,11 @@ impl Pipeline {
             self.pause_fetch(now);
         }
         self.note_stored(&pointer, end.unwrap_or(0));
-        self.sequencer.snapshot_wrote(pointer, end, now.ms);
+        let completion = match end {
+            Some(end) => ZabCompletion::SnapshotWritten { pointer, end },
+            None => ZabCompletion::SnapshotFailed,
+        };
+        self.sequencer.complete(completion, now.ms);
     }
 
     /// Notes that the file of a peer's snapshot now has `bytes`.

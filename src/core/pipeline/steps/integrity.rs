@@ -354,7 +354,7 @@ impl Pipeline {
         // The server acknowledges nothing once it has left, so its log now ends at or after its
         // last acknowledgement.
         if withdrawal.was_serving
-            && self.sequencer.has_left()
+            && self.sequencer.zab().has_left()
             && !std::mem::replace(&mut withdrawal.has_asked, true)
         {
             self.send_digest_queries(self.journal.appended(), None);

@@ -21,9 +21,9 @@ use crate::pipeline::effects::{PipelineEffect, ShardMessage};
 use crate::pipeline::inputs::{ClockReading, PeerEvent, PipelineInputs};
 use crate::pipeline::timeline::BatchTimeline;
 use crate::pipeline::tree::AppliedTree;
-use crate::pipeline::work::{BackgroundTask, LoadPermit, SnapshotSource, TaskResult};
+use crate::pipeline::work::{BackgroundTask, LoadPermit, SnapshotSource};
 use crate::sequencer::SequencerConfig;
-use crate::sequencer::{PeerMessage, PinPressure, Sequencer, SequencerEffect};
+use crate::sequencer::{PeerMessage, PinPressure, Sequencer};
 use falconer_log::LogConfig;
 use falconer_log::disk::Errno;
 use falconer_log::recovery::RecoveredLog;
@@ -32,8 +32,8 @@ use falconer_log::{self as log, DiskRoom, Journal, LogWriteId};
 use falconer_wire::batch::Batch;
 use falconer_wire::deadline::earliest;
 use falconer_wire::zxid::Zxid;
+use falconer_zab::RoleStatus;
 use falconer_zab::ZabStartState;
-use falconer_zab::{self as zab, RoleStatus};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -81,10 +81,10 @@ pub struct PipelineParts<'a> {
 }
 
 /// A local snapshot being written.
-struct SnapshotInProgress {
+pub(super) struct SnapshotInProgress {
     /// Cleared to cancel the snapshot.
-    keep_going: Arc<AtomicBool>,
-    since_ms: u64,
+    pub(super) keep_going: Arc<AtomicBool>,
+    pub(super) since_ms: u64,
 }
 
 /// Drives the sequencer, the journal and the tree of one server.
@@ -98,7 +98,7 @@ pub struct Pipeline {
     pub(super) journal_effects: Vec<log::JournalEffect>,
     pub(super) effects: VecDeque<PipelineEffect>,
     pub(super) shard_messages: VecDeque<ShardMessage>,
-    writing: Option<SnapshotInProgress>,
+    pub(super) writing: Option<SnapshotInProgress>,
     /// Set while a peer's snapshot is being installed.
     pub(super) installing: Option<SnapshotInstall>,
     load_permit: LoadPermit,
@@ -109,12 +109,12 @@ pub struct Pipeline {
     pub(super) apply_stage: ApplyStage,
     /// The shard whose requests the next iteration takes first.
     pub(super) first_shard: usize,
-    commit_window: CommitWindow,
-    timeline: BatchTimeline,
+    pub(super) commit_window: CommitWindow,
+    pub(super) timeline: BatchTimeline,
     pub(super) next_tick_ms: u64,
     /// When the log was last maintained, unless an event has changed something since. Iterations
     /// that only serve reads then skip it.
-    maintained_ms: Option<u64>,
+    pub(super) maintained_ms: Option<u64>,
     /// The applied zxid at the last tick.
     compacted_at: Zxid,
     /// Every core has its view of the tree.
@@ -172,10 +172,12 @@ impl Pipeline {
         &self.tree
     }
 
+    /// For checks in tests and in the simulator. An I/O driver uses the queries in `status`.
     pub fn sequencer(&self) -> &Sequencer {
         &self.sequencer
     }
 
+    /// Like [`Pipeline::sequencer`].
     pub fn journal(&self) -> &Journal {
         &self.journal
     }
@@ -192,8 +194,11 @@ impl Pipeline {
     }
 
     /// Returns whether this server is the leader.
-    fn leads(&self) -> bool {
-        matches!(self.sequencer.role_status(), RoleStatus::Leading { .. })
+    pub(super) fn leads(&self) -> bool {
+        matches!(
+            self.sequencer.zab().role_status(),
+            RoleStatus::Leading { .. }
+        )
     }
 
     /// Returns the source for a backup, or `None` while the tree is being replaced.
@@ -441,7 +446,7 @@ impl Pipeline {
         // A standalone server has no replication deadlines; only the regular tick applies.
         let due = now.ms >= self.tick_due_ms()
             || self.sequencer.has_more()
-            || (!self.config.is_standalone && now.ms >= self.sequencer.deadline_ms());
+            || (!self.config.is_standalone && now.ms >= self.sequencer.zab().deadline_ms());
         let stopped = self.stage == ShutdownStage::Leaving && self.config.is_standalone;
         if due && self.begun && !stopped {
             self.next_tick_ms = (now.ms + 1).next_multiple_of(self.config.tick_ms);
@@ -527,12 +532,16 @@ impl Pipeline {
 
         let snapshot = self.journal.superblock().snapshot;
         self.sequencer.log_kept(self.journal.log_base(), snapshot);
-        self.journal.retain(self.sequencer.held_by_others());
+        self.journal.retain(self.sequencer.zab().held_by_others());
         self.journal
             .retain_snapshot(self.sequencer.zab().oldest_snapshot_sent());
 
         // Only committed batches are applied; a follower's log may hold more.
-        let from_zxid = self.journal.durable().zxid.min(self.sequencer.committed());
+        let from_zxid = self
+            .journal
+            .durable()
+            .zxid
+            .min(self.sequencer.zab().committed());
         let floor = snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);
         // Under load the apply stage never catches up with the log.
         let applied = self.tree.position().zxid;
@@ -570,6 +579,20 @@ impl Pipeline {
             )));
     }
 
+    /// Lets the worker load the leader's snapshot while it arrives, if it fits beside the tree.
+    pub(super) fn begin_fetch(&self, pointer: SnapshotPointer) {
+        tracing::info!(
+            zxid = %pointer.position.zxid,
+            size_mib = pointer.bytes >> 20,
+            "fetching the leader's snapshot"
+        );
+        let fits = self
+            .sequencer
+            .can_load_beside(self.tree.memory_bytes(), pointer.bytes);
+        self.load_permit
+            .set(fits.then_some((pointer, self.config.hash_seed)));
+    }
+
     pub(super) fn is_writing_snapshot(&self) -> bool {
         self.writing.is_some()
     }
@@ -578,276 +601,6 @@ impl Pipeline {
         if let Some(writing) = &self.writing {
             writing.keep_going.store(false, Ordering::Relaxed);
         }
-    }
-
-    // ---- between the sequencer and the journal
-
-    /// Routes effects between the sequencer and the journal until both are idle, and queues the
-    /// remaining ones for the host.
-    #[inline]
-    pub(super) fn drain_effects(&mut self, now: ClockReading) {
-        if self.sequencer.has_effects() || !self.journal_effects.is_empty() {
-            self.route_effects(now);
-        }
-    }
-
-    fn route_effects(&mut self, now: ClockReading) {
-        self.maintained_ms = None;
-        loop {
-            while let Some(effect) = self.sequencer.next_effect() {
-                self.on_sequencer_effect(effect, now);
-            }
-            if self.journal_effects.is_empty() {
-                return;
-            }
-            let mut journal_effects = std::mem::take(&mut self.journal_effects);
-            for effect in journal_effects.drain(..) {
-                self.on_journal_effect(effect, now);
-            }
-            if self.journal_effects.is_empty() {
-                self.journal_effects = journal_effects;
-            }
-        }
-    }
-
-    fn on_journal_effect(&mut self, effect: log::JournalEffect, now: ClockReading) {
-        match effect {
-            log::JournalEffect::Write {
-                op,
-                slot,
-                offset,
-                frame,
-            } => {
-                self.timeline.write_begins(now.us);
-                self.effects.push_back(PipelineEffect::Write {
-                    op,
-                    slot,
-                    offset,
-                    frame,
-                });
-            }
-            log::JournalEffect::Durable(position) => {
-                self.commit_window
-                    .on_completed(position.zxid, self.sequencer.open_txns());
-                self.timeline.durable(position.zxid, now.us);
-                self.sequencer.on_durable(position, now.ms);
-            }
-            log::JournalEffect::Background(job) => self
-                .effects
-                .push_back(PipelineEffect::Work(BackgroundTask::Job(job))),
-            log::JournalEffect::Promised(promise) => self.sequencer.promised(promise, now.ms),
-            log::JournalEffect::Installed(pointer) => self.begin_install(pointer),
-            log::JournalEffect::Fatal(failure) => {
-                self.effects.push_back(PipelineEffect::Fatal(failure))
-            }
-        }
-    }
-
-    fn on_sequencer_effect(&mut self, effect: SequencerEffect, now: ClockReading) {
-        match effect {
-            SequencerEffect::Publish(batch) => {
-                assert!(
-                    self.installing.is_none(),
-                    "nothing is published while a snapshot is installed"
-                );
-                self.commit_window
-                    .on_completed(batch.position().zxid, self.sequencer.open_txns());
-                let times = self.timeline.committed(&batch, self.leads(), now.us);
-                self.publish(batch, times);
-            }
-            SequencerEffect::ToShard { shard, message } => self
-                .shard_messages
-                .push_back(ShardMessage::Sequencer { shard, message }),
-            SequencerEffect::Members(members) => {
-                self.effects.push_back(PipelineEffect::Members(members))
-            }
-            SequencerEffect::Replication(effect) => self.on_replication_effect(effect, now),
-        }
-    }
-
-    fn on_replication_effect(&mut self, effect: zab::ZabEffect, now: ClockReading) {
-        let cluster = self.journal.superblock().cluster;
-        let effect = match effect {
-            zab::ZabEffect::Send { peer, message } => PipelineEffect::Send { peer, message },
-            zab::ZabEffect::Disconnect { peer, why } => PipelineEffect::Disconnect { peer, why },
-            zab::ZabEffect::Quarantine => PipelineEffect::Quarantine,
-            zab::ZabEffect::StoreWatermarks(disks) => {
-                return self
-                    .journal
-                    .store_watermarks(&disks, &mut self.journal_effects);
-            }
-            zab::ZabEffect::FindRepairBatch { peer, missing } => {
-                PipelineEffect::Work(BackgroundTask::FindRepairBatch {
-                    log: self.journal.reader_map(),
-                    peer,
-                    missing,
-                })
-            }
-            zab::ZabEffect::WriteRepairBatches {
-                corrupt_range,
-                batches,
-            } => PipelineEffect::Work(BackgroundTask::WriteRepairBatches {
-                corrupt_range,
-                batches,
-            }),
-            zab::ZabEffect::Promise(promise) => {
-                return self.journal.promise(promise, &mut self.journal_effects);
-            }
-            zab::ZabEffect::Truncate(to) => {
-                return self.journal.truncate(to, &mut self.journal_effects);
-            }
-            zab::ZabEffect::ReadBatches { after, token } => {
-                PipelineEffect::Work(BackgroundTask::ReadBatches {
-                    log: self.journal.reader_map(),
-                    after,
-                    token,
-                })
-            }
-            zab::ZabEffect::ReadSnapshot {
-                peer,
-                pointer,
-                offset,
-            } => {
-                if offset == 0 {
-                    self.timeline.snapshot_sent();
-                }
-                PipelineEffect::Work(BackgroundTask::ReadChunk {
-                    peer,
-                    pointer,
-                    cluster,
-                    offset,
-                })
-            }
-            zab::ZabEffect::WriteSnapshot {
-                pointer,
-                offset,
-                bytes,
-                last,
-            } => {
-                let can_store = self.prepare_to_receive(&pointer)
-                    && (offset > 0 || self.make_room_for(&pointer, now));
-                if !can_store {
-                    return self.sequencer.snapshot_wrote(pointer, None, now.ms);
-                }
-                if offset == 0 {
-                    tracing::info!(
-                        zxid = %pointer.position.zxid,
-                        size_mib = pointer.bytes >> 20,
-                        "fetching the leader's snapshot"
-                    );
-                    let fits = self
-                        .sequencer
-                        .can_load_beside(self.tree.memory_bytes(), pointer.bytes);
-                    self.load_permit
-                        .set(fits.then_some((pointer, self.config.hash_seed)));
-                }
-                PipelineEffect::Work(BackgroundTask::StoreChunk {
-                    pointer,
-                    cluster,
-                    offset,
-                    bytes,
-                    last,
-                })
-            }
-            zab::ZabEffect::Commit(_) | zab::ZabEffect::Change(_) => {
-                unreachable!("the sequencer handles commits and role changes")
-            }
-        };
-        self.effects.push_back(effect);
-    }
-
-    /// Returns whether a chunk of the leader's snapshot can be stored. A local snapshot in progress
-    /// is obsolete and could have the same file name, so it is cancelled and must finish first.
-    fn prepare_to_receive(&mut self, pointer: &SnapshotPointer) -> bool {
-        if self.writing.is_some() {
-            falconer_wire::mark!("local snapshot abandoned for a peer snapshot");
-            self.cancel_snapshot();
-        }
-        self.writing.is_none() && self.journal.receivable(pointer)
-    }
-
-    // ---- background completions
-
-    /// Reports the completion of a background task.
-    pub fn on_task_done(&mut self, done: TaskResult, now: ClockReading) {
-        self.maintained_ms = None;
-        if let TaskResult::SnapshotReceived(pointer) = &done {
-            self.note_stored(pointer, pointer.bytes);
-        }
-        match done {
-            TaskResult::Job(result) => {
-                self.journal
-                    .background_done(result, now.ms, &mut self.journal_effects)
-            }
-            TaskResult::SnapshotWritten(result) => {
-                if let Some(writing) = self.writing.take() {
-                    self.timeline.snapshot(now.ms - writing.since_ms);
-                    self.sequencer.pinned.on_snapshot_written();
-                    if result.is_ok() {
-                        self.integrity.on_snapshot_verified();
-                        self.postpone_scrub(now.ms);
-                    }
-                }
-                self.journal
-                    .snapshot_written(result, now.ms, &mut self.journal_effects);
-            }
-            TaskResult::SnapshotCancelled => {
-                if self
-                    .writing
-                    .take()
-                    .is_some_and(|writing| writing.keep_going.load(Ordering::Relaxed))
-                {
-                    self.integrity.on_snapshot_rejected();
-                }
-                self.journal.snapshot_cancelled();
-            }
-            TaskResult::SnapshotReceived(pointer)
-                if self
-                    .sequencer
-                    .can_load_beside(self.tree.memory_bytes(), pointer.bytes) =>
-            {
-                let cluster = self.journal.superblock().cluster;
-                let hash_seed = self.config.hash_seed;
-                self.effects
-                    .push_back(PipelineEffect::Work(BackgroundTask::Verify {
-                        pointer,
-                        cluster,
-                        hash_seed,
-                    }));
-            }
-            TaskResult::SnapshotReceived(pointer) | TaskResult::SnapshotVerified(pointer)
-                if self.journal.receivable(&pointer) =>
-            {
-                self.journal.install(pointer, &mut self.journal_effects)
-            }
-            TaskResult::SnapshotReceived(pointer) | TaskResult::SnapshotVerified(pointer) => {
-                self.sequencer.snapshot_wrote(pointer, None, now.ms)
-            }
-            TaskResult::ChunkStored { pointer, end } => self.on_chunk_stored(pointer, end, now),
-            TaskResult::ChunkRead {
-                peer,
-                pointer,
-                offset,
-                bytes,
-            } => self
-                .sequencer
-                .snapshot_read(peer, pointer, offset, bytes.as_deref(), now.ms),
-            TaskResult::Loaded(state) => self.on_loaded(state),
-            TaskResult::Applied((state, committed)) => self.on_applied(state, committed),
-            TaskResult::Staged(result) => self.on_staged(result),
-            TaskResult::Checked(done) => self.on_validated(done.0, done.1),
-            TaskResult::Replaced(made) => self.on_replaced(made),
-            TaskResult::BatchesRead { token, batches } => {
-                self.sequencer.on_batches_read(token, batches, now.ms)
-            }
-            TaskResult::RepairBatchFound {
-                peer,
-                missing,
-                batch,
-            } => self.sequencer.found(peer, missing, batch, now.ms),
-            TaskResult::LogRepaired => self.effects.push_back(PipelineEffect::Restart),
-        }
-        self.drain_effects(now);
     }
 
     /// Reuses the buffer of a batch that all shards have applied and nothing else references.
@@ -876,8 +629,8 @@ impl Pipeline {
         } else {
             now.ms + self.config.tick_ms
         };
-        let sequencer_ms =
-            (!self.config.is_standalone && self.begun).then(|| later(self.sequencer.deadline_ms()));
+        let sequencer_ms = (!self.config.is_standalone && self.begun)
+            .then(|| later(self.sequencer.zab().deadline_ms()));
         let window_ms = self.commit_window.end_us().map(|us| us.div_ceil(1000));
         let pause_ms = self.sequencer.pinned.pause_end_ms();
         let journal_ms = self.journal.deadline_ms().map(later);

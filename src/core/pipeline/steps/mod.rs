@@ -10,5 +10,7 @@ mod intake;
 pub(super) mod integrity;
 pub(super) mod iteration;
 pub(super) mod replacement;
+mod routing;
+pub(super) mod status;
 pub(super) mod stopping;
 mod test_hooks;

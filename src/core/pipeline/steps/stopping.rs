@@ -63,7 +63,7 @@ impl Pipeline {
     pub(super) fn advance_shutdown(&mut self, now: ClockReading) {
         let follows = || {
             matches!(
-                self.sequencer.role_status(),
+                self.sequencer.zab().role_status(),
                 RoleStatus::Following { serving: true, .. }
             )
         };
@@ -95,7 +95,7 @@ impl Pipeline {
         self.stage == ShutdownStage::Leaving
             && written
             && quiet
-            && self.sequencer.has_left()
+            && self.sequencer.zab().has_left()
             && self.shard_messages.is_empty()
             && !self.is_busy()
             && !self.apply_stage.is_applying()

@@ -23,16 +23,6 @@ impl Sequencer {
         }
         self.drain_zab_effects(now_ms);
     }
-
-    /// Returns how long a peer link may receive nothing before it is closed.
-    pub fn link_timeout_ms(&self) -> u64 {
-        self.cx.zab.link_timeout_ms()
-    }
-
-    /// Logs the role changes after the first `logged` with their causes, and returns the total.
-    pub fn log_role_changes(&self, logged: u64) -> u64 {
-        self.cx.zab.log_role_changes(logged)
-    }
 }
 
 impl SequencerContext {

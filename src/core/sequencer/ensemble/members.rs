@@ -5,7 +5,6 @@
 //! get ZooKeeper's checks in ZooKeeper's order. The replication layer decides when a membership
 //! takes effect.
 
-use super::server_lists::PendingListChange;
 use crate::acl::perm;
 use crate::handoff::message::{SequencerResponse, SubmitRequest, op};
 use crate::prepare::RequestContext;
@@ -84,24 +83,11 @@ impl Sequencer {
         }
     }
 
-    /// Returns the replication layer, for its status.
-    pub fn zab(&self) -> &falconer_zab::Zab {
-        &self.cx.zab
-    }
-
     /// Starts a leadership transfer on an operator's command, and returns whether it has begun.
     pub(crate) fn move_leadership(&mut self, to: LeadershipMove, now_ms: u64) -> bool {
-        let has_begun = match to {
-            LeadershipMove::Here => self.cx.zab.request_leadership(),
-            LeadershipMove::Away => self.cx.zab.yield_leadership(),
-        };
+        let has_begun = self.cx.zab.move_leadership(to);
         self.drain_zab_effects(now_ms);
         has_begun
-    }
-
-    /// Returns an edited server list that has not taken effect.
-    pub fn pending_list_change(&self) -> Option<&PendingListChange> {
-        self.cx.lists.pending()
     }
 
     pub(crate) fn set_server_list(&mut self, configured: Members) {

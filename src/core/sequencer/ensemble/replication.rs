@@ -10,7 +10,6 @@ use crate::sequencer::outbox::ShardResponse;
 use crate::handoff::message::SubmitRequest;
 use crate::sequencer::routing::waiting::ParkedRequest;
 use crate::sequencer::{Sequencer, SequencerEffect};
-use falconer_log::repair::MissingBatch;
 use falconer_log::snapshot::SnapshotPointer;
 use falconer_tree::TreeState;
 
@@ -18,7 +17,7 @@ use falconer_wire::batch::Batch;
 use falconer_wire::mutant;
 use falconer_zab::voters::members_in;
 use falconer_zab::watermarks::AckWatermark;
-use falconer_zab::{RoleStatus, ZabEffect};
+use falconer_zab::{RoleStatus, ZabCompletion, ZabEffect, ZabEvent, ZabOutput};
 
 use falconer_wire::txn::{ArchivedOp, Origin};
 use std::sync::Arc;
@@ -26,7 +25,7 @@ use std::sync::Arc;
 impl Sequencer {
     // ---- other servers
 
-    /// Reports a new connection to `peer`, which reads the data formats up to `version`.
+    /// Reports a new connection to `peer`, which has the link `version`.
     pub fn peer_up(&mut self, peer: u16, version: u16, now_ms: u64) {
         let announcements = [
             self.cx.lists.on_peer_up(peer),
@@ -125,12 +124,6 @@ impl Sequencer {
 
     // ---- replication effects
 
-    /// Reports the result of searching the log for a batch that `peer` needs for a repair.
-    pub fn found(&mut self, peer: u16, missing: MissingBatch, batch: Option<Batch>, now_ms: u64) {
-        self.cx.zab.found(peer, missing, batch.map(Arc::new));
-        self.drain_zab_effects(now_ms);
-    }
-
     /// Sends commits, heartbeats, acknowledgements and activity reports. Call at the end of each
     /// loop iteration.
     pub fn flush(&mut self, now_ms: u64) {
@@ -166,17 +159,21 @@ impl Sequencer {
         self.drain_zab_effects(now_ms);
     }
 
-    /// Handles the replication layer's commits and role changes, and passes its other effects on.
+    /// Handles the replication layer's events, and passes its effects on.
     pub(crate) fn drain_zab_effects(&mut self, now_ms: u64) {
-        while let Some(effect) = self.cx.zab.next_effect() {
-            match effect {
-                ZabEffect::Commit(batch) => {
+        while let Some(output) = self.cx.zab.next_output() {
+            match output {
+                ZabOutput::Event(ZabEvent::Commit(batch)) => {
                     if let Some(batch) = self.held.admit(batch, &self.cx, self.leader.is_some()) {
                         self.publish(batch);
                     }
                 }
-                ZabEffect::Change(change) => self.on_role_change(change, now_ms),
-                effect => self.cx.outbox.push(SequencerEffect::Replication(effect)),
+                ZabOutput::Event(ZabEvent::RoleChange(change)) => {
+                    self.on_role_change(change, now_ms)
+                }
+                ZabOutput::Effect(effect) => {
+                    self.cx.outbox.push(SequencerEffect::Replication(effect))
+                }
             }
         }
     }
@@ -259,32 +256,9 @@ impl Sequencer {
 
     // ---- completions of background work
 
-    /// Completes [`ZabEffect::ReadBatches`]. `None`: the log no longer reaches back that far.
-    pub fn on_batches_read(&mut self, token: u64, batches: Option<Vec<Batch>>, now_ms: u64) {
-        self.cx.zab.on_batches_read(token, batches, now_ms);
-        self.drain_zab_effects(now_ms);
-    }
-
-    /// Completes [`ZabEffect::ReadSnapshot`]. `None`: the file no longer exists.
-    pub fn snapshot_read(
-        &mut self,
-        peer: u16,
-        pointer: SnapshotPointer,
-        offset: u64,
-        bytes: Option<&[u8]>,
-        now_ms: u64,
-    ) {
-        self.cx.zab.snapshot_read(peer, pointer, offset, bytes);
-        self.drain_zab_effects(now_ms);
-    }
-
-    /// Completes [`ZabEffect::WriteSnapshot`]. `end`: the offset of the next chunk, or `None` if
-    /// storing failed.
-    pub fn snapshot_wrote(&mut self, pointer: SnapshotPointer, end: Option<u64>, now_ms: u64) {
-        match end {
-            Some(end) => self.cx.zab.snapshot_wrote(pointer, end),
-            None => self.cx.zab.snapshot_failed(),
-        }
+    /// Reports the result of a [`SequencerEffect::Replication`].
+    pub fn complete(&mut self, completion: ZabCompletion, now_ms: u64) {
+        self.cx.zab.complete(completion, now_ms);
         self.drain_zab_effects(now_ms);
     }
 

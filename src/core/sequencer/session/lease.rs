@@ -329,7 +329,7 @@ mod tests {
             let report = ToSequencer::Report { at_ms: now_ms };
             sequencer.on_shard_message(0, report, &state, now_ms, 0);
             sequencer.tick(&state, now_ms, 0);
-            sequencer.local_sessions() == 0
+            sequencer.status().local_sessions == 0
         });
         assert_eq!(expiry_ms, Some(30_000));
     }

@@ -28,7 +28,9 @@ use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::message::FromSequencer;
 use falconer_core::handoff::wake::CatchUpTimer;
 use falconer_core::pipeline::work::TaskResult;
-use falconer_core::pipeline::{self, ClockReading, PeerEvent, PipelineEffect, PipelineInputs};
+use falconer_core::pipeline::{
+    self, ClockReading, PeerEvent, PipelineEffect, PipelineInputs, PipelineStatus,
+};
 use falconer_core::timing::Log;
 use falconer_log::LogWriteId;
 use falconer_log::disk::Errno;
@@ -222,15 +224,10 @@ impl PipelineDriver {
     fn has_work(&self, now: Uptime) -> bool {
         let has_link_work = |peers: &PeerLinkDriver| peers.is_tick_due(now.ms);
         now.ms >= self.due_ms
-            || self.must_retry()
+            || self.pipeline.has_more()
             || self.pipeline.commit_window_end_us().is_some()
             || self.has_pending()
             || self.peers.as_ref().is_some_and(has_link_work)
-    }
-
-    /// Returns whether work is left over from the last iteration.
-    fn must_retry(&self) -> bool {
-        self.pipeline.next_shard_message().is_some() || self.pipeline.sequencer().has_more()
     }
 
     fn run_pipeline(&mut self, ring: &mut IoRing, now: ClockReading) {
@@ -305,7 +302,7 @@ impl PipelineDriver {
 
         let is_worth_a_worker = self.pipeline.is_using_apply_stage()
             && write.frame.byte_count() >= WORKER_WRITE_BYTES_MIN;
-        let superblock = self.pipeline.journal().superblock();
+        let superblock = self.pipeline.superblock();
         if let Err(errno) = self
             .log_writer
             .start(ring, write, superblock, is_worth_a_worker)
@@ -320,7 +317,7 @@ impl PipelineDriver {
         self.pipeline.on_task_done(result, now);
         self.disk.set_deferrable(self.pipeline.deferrable_writes());
         if may_change_files {
-            self.disk.expect_files(self.pipeline.journal().superblock());
+            self.disk.expect_files(self.pipeline.superblock());
         }
     }
 
@@ -330,7 +327,7 @@ impl PipelineDriver {
             self.disk.on_log_write_error(errno);
         }
         self.pipeline.on_log_written(op, result, now);
-        self.disk.on_durable(self.pipeline.journal().durable().zxid);
+        self.disk.on_durable(self.pipeline.durable());
     }
 
     // ---- links
@@ -380,7 +377,7 @@ impl PipelineDriver {
         if let Some(file) = &self.membership_file
             && let Some(members) = self
                 .unsaved_members
-                .take_if(|_| self.pipeline.sequencer().has_caught_up())
+                .take_if(|_| self.pipeline.service().has_caught_up)
         {
             file.send(members)
                 .expect("the thread runs until its sender is dropped");
@@ -391,18 +388,17 @@ impl PipelineDriver {
     /// iteration.
     fn drive_links(&mut self, ring: &mut IoRing, now: ClockReading) {
         let Some(peers) = &mut self.peers else { return };
-        let journal = self.pipeline.journal();
-        let promise = journal.superblock().promise();
-        let has_history = journal.durable().zxid > Zxid::ZERO;
+        let promise = self.pipeline.superblock().promise();
+        let has_history = self.pipeline.durable() > Zxid::ZERO;
         self.introduction.set(DurableClusterState {
             cluster: promise.cluster,
             has_history,
             version: promise.version,
         });
-        peers.enforce_admission(&self.pipeline.sequencer().replication_view(has_history));
+        peers.enforce_admission(&self.pipeline.replication_view());
         // Links time out only when the time advances.
         if peers.last_tick_ms() < now.ms {
-            peers.set_link_timeout(self.pipeline.sequencer().link_timeout_ms());
+            peers.set_link_timeout(self.pipeline.link_timeout_ms());
         }
         peers.set_under_load(self.pipeline.is_using_apply_stage());
         peers.tick(ring, now.ms);
@@ -445,29 +441,33 @@ impl PipelineDriver {
     pub(crate) fn session_expiries(&self, now: ClockReading) -> Vec<(i64, i64)> {
         let wall = |at_ms: u64| now.wall_ms + at_ms as i64 - now.ms as i64;
         self.pipeline
-            .sequencer()
             .session_expiries()
             .map(|(session, at_ms)| (session, wall(at_ms)))
             .collect()
     }
 
-    /// Adds the stats that only the pipeline has to `report`: log and quorum latencies, memory use,
+    /// Adds the stats that only the pipeline has to `report`: replication, latencies, memory use,
     /// queue sizes and peers.
-    pub(crate) fn report_times(&self, report: &mut CoreReport) {
+    pub(crate) fn add_to_report(&self, report: &mut CoreReport, now: ClockReading) {
+        let PipelineStatus {
+            sequencer,
+            is_disk_full,
+        } = self.pipeline.status();
+        report.replication = self.replication(&sequencer, now);
         report.log = Log {
-            sessions_expired: self.pipeline.sequencer().sessions_expired(),
+            sessions_expired: sequencer.sessions_expired,
             ..self.pipeline.timeline().log().clone()
         };
         report.tree_bytes = self.pipeline.tree().memory_bytes() as u64;
-        report.is_tree_full = self.pipeline.sequencer().is_tree_full();
-        report.is_disk_full = self.pipeline.journal().space_low();
-        report.failed_leader = self.pipeline.sequencer().zab().failed_leader();
+        report.is_tree_full = sequencer.is_tree_full;
+        report.is_disk_full = is_disk_full;
+        report.failed_leader = sequencer.zab.failed_leader;
         report.log_wait_ms = self.write_timer.longest_wait_ms(self.server.now().ms);
         report.snapshots_failed = self.snapshots_failed;
-        report.local_sessions = self.pipeline.sequencer().local_sessions() as u64;
+        report.local_sessions = sequencer.local_sessions as u64;
         report.integrity = self.pipeline.integrity_stats();
-        report.waits = Some(self.pipeline.sequencer().waits());
-        report.quota_refusals = self.pipeline.sequencer().quota_refusals().clone();
+        report.waits = Some(sequencer.queues);
+        report.quota_refusals = sequencer.quota_refusals;
         report.linked = self
             .peers
             .as_ref()
@@ -520,7 +520,7 @@ impl PipelineDriver {
                 self.pipeline.set_server_list(list);
             }
             PipelineMessage::Links(links) => {
-                links.set_start_epoch(self.pipeline.journal().superblock().promised_epoch);
+                links.set_start_epoch(self.pipeline.superblock().promised_epoch);
                 let mut peers = PeerLinkDriver::new(links);
                 if self.pipeline.has_apply_stage() {
                     self.start_send_thread(&mut peers);
@@ -556,7 +556,7 @@ impl PipelineDriver {
 
     /// Returns how long this core may sleep, in ms.
     pub(crate) fn idle_ms(&self, now: Uptime) -> u64 {
-        if self.must_retry() {
+        if self.pipeline.has_more() {
             return RETRY_MS;
         }
         let links_ms = self
