@@ -29,6 +29,8 @@ pub(crate) struct SimPeerLinks {
     /// Peers from which part of a message has arrived since the pipeline was last told.
     receiving: BTreeSet<u16>,
     holders: IdHolders,
+    /// Peers with which this process has had a link.
+    met: BTreeSet<u16>,
     /// By server, the highest watermark in the messages that this process has read or sent.
     watermarks: BTreeMap<u16, Zxid>,
 }
@@ -37,6 +39,7 @@ impl SimPeerLinks {
     /// Adds a connection to `peer`, replacing any existing one.
     pub(crate) fn up(&mut self, peer: u16, version: u16, generation: u64) {
         self.end(peer);
+        self.met.insert(peer);
         self.links.insert(
             peer,
             SimPeerLink {
@@ -48,6 +51,10 @@ impl SimPeerLinks {
         );
         self.events.push_back(PeerEvent::Up { peer, version });
         self.holders.on_link_up(peer, generation.into());
+    }
+
+    pub(crate) fn has_met(&self, peer: u16) -> bool {
+        self.met.contains(&peer)
     }
 
     /// Returns the processes that hold the peers' ids. Every open link counts as alive, as if pings

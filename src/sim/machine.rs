@@ -59,8 +59,8 @@ pub(crate) struct SimMachine {
     pub disk: Rc<SimDisk>,
     pub clock: MachineClock,
     pub process: Option<SimProcess>,
-    /// The newest data format of the installed release. The running process may be older.
-    pub reads: u16,
+    /// The data format that the installed release asks for. The running process may be older.
+    pub configured_format: u16,
     pub paused_until_us: u64,
     /// The shard of [`crate::plan::Fault::PauseThread`], and the end of the pause.
     pub(crate) paused_thread: (Option<usize>, u64),
@@ -103,7 +103,7 @@ impl SimMachine {
             disk: Rc::new(disk),
             clock: MachineClock::roll(drift_ppm, rng),
             process: None,
-            reads: data_format::DEFAULT,
+            configured_format: data_format::DEFAULT,
             paused_until_us: 0,
             paused_thread: (None, 0),
             slow_factor: 1,

@@ -487,7 +487,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ),
     (
         "NewVersionTooEarly",
-        "a leader uses a version that not all servers support",
+        "a leader moves to a data format without knowing that every member reads it",
     ),
     (
         "FeedResumesOneEarly",

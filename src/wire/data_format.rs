@@ -17,9 +17,6 @@ pub const NEWEST: u16 = KEEPER_CVERSION;
 
 /// First format whose logs may contain `Op::Identify` and `Op::Replace`.
 pub const IDENTITIES_AND_TREES: u16 = 2;
-/// First format in which non-leaders relay batches to observers and announce it, and in which a
-/// new leader can be asked whether it was the target of a leadership transfer.
-pub const RELAYS: u16 = 2;
 
 /// First format in which requests may exceed `limits::FRAME_BYTES_BASIC_MAX`. A leader moves to it
 /// only if its `jute.maxbuffer` needs it.

@@ -215,11 +215,7 @@ impl ZabContext {
     pub(super) fn complete_promise(&mut self, promise: EpochPromise) -> EpochPromise {
         self.timeouts
             .on_disk_write(self.now_ms.saturating_sub(self.promising_since_ms));
-        let before = self.disk.complete_promise(promise);
-        if promise.version > before.version {
-            self.disconnect_outdated_peers();
-        }
-        before
+        self.disk.complete_promise(promise)
     }
 
     /// Starts a log read and returns its token, which is unique across epochs so that stale reads

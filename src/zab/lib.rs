@@ -198,7 +198,6 @@ impl Zab {
         cx.outbox.on_peer_up(peer, version);
         cx.priorities.on_peer_up(peer);
         cx.announce_priority();
-        cx.disconnect_outdated_peers();
         if self.role.repair().is_none() {
             cx.report_own_rollback(|to| to == peer);
         }

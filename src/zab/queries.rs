@@ -33,11 +33,6 @@ impl Zab {
         self.cx.data_format()
     }
 
-    /// Whether every member and connected peer can read `version`.
-    pub fn do_all_read(&self, version: u16) -> bool {
-        self.cx.do_all_read(version)
-    }
-
     /// Returns the version that `peer` has advertised, or 0 if it is not connected.
     pub fn link_version(&self, peer: u16) -> u16 {
         self.cx.outbox.link_version(peer)

@@ -173,8 +173,6 @@ impl InvariantChecker {
             "peer stopped acknowledging batches",
             // Requests from an earlier sync attempt may still be queued behind a slow disk.
             "too many forwarded requests are queued",
-            // The peer connected before the ensemble changed version.
-            "peer does not support the ensemble's data format",
         ];
         // After a faulty peer has raised the epoch this far, a server with a new disk has to wait
         // until it is plausible.
@@ -213,7 +211,7 @@ impl InvariantChecker {
         }
     }
 
-    /// Asserts that a server that supports `version` can read a batch that it logs (V1).
+    /// Asserts that a batch that a server logs is in the data format that it has persisted (V1).
     pub(crate) fn reads(&self, server: u16, version: u16, batch: &Batch) {
         let needs = |op: &ArchivedOp<'_>| match op {
             ArchivedOp::Change(change) if change.starts_counting_sets() => {
@@ -225,7 +223,7 @@ impl InvariantChecker {
         let reads = batch.txns().all(|txn| needs(&txn.op) <= version);
         assert!(
             reads,
-            "V1: server {server} is to log {}, which its release cannot read",
+            "V1: server {server} is to log {}, which needs a newer format than {version}",
             batch.position().zxid
         );
     }

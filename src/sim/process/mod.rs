@@ -126,7 +126,7 @@ pub(crate) struct SimShard {
 pub(crate) struct SimProcess {
     pub incarnation: u64,
     /// See [`ProcessSettings::version`].
-    pub reads: u16,
+    pub configured_format: u16,
     pub shards: Vec<SimShard>,
     pub pipeline: Pipeline,
     pub(crate) feed: Arc<FeedHub>,
@@ -317,7 +317,7 @@ impl SimProcess {
                 .then(|| SimArchive::new(disk.clone(), feed.clone(), settings.seed)),
             feed,
             incarnation,
-            reads: settings.version,
+            configured_format: settings.version,
             shards,
             pipeline,
             published: Vec::new(),

@@ -38,7 +38,7 @@ impl World {
                     self.break_link(server, peer);
                 }
                 ProcessEffect::Took(batch) => {
-                    self.invariants.reads(server, self.reads(server), &batch);
+                    self.invariants.reads(server, self.uses(server), &batch);
                     self.invariants.took(server, &batch);
                 }
                 ProcessEffect::Truncated(to) => self.invariants.truncated(server, to),

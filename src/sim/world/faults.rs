@@ -63,7 +63,7 @@ impl World {
                 Some("stop")
             }
             Fault::Upgrade { server, down_ms } => {
-                self.machine(server).reads = self.plan.newest_version();
+                self.machine(server).configured_format = self.plan.newest_version();
                 self.stop(server, down_ms * 1000);
                 Some("upgrade")
             }
@@ -706,7 +706,7 @@ impl World {
         };
         let settings = ProcessSettings {
             server,
-            version: self.machines[&server].reads,
+            version: self.machines[&server].configured_format,
             members: if self.machines[&server].has_stale_config {
                 Some(own_line())
             } else {
@@ -730,7 +730,7 @@ impl World {
             priority: self
                 .plan
                 .priority(server)
-                .filter(|_| self.machines[&server].reads == self.plan.newest_version()),
+                .filter(|_| self.machines[&server].configured_format == self.plan.newest_version()),
             relays: self.plan.relays,
             tight: self.plan.tight,
             small_writes: self.plan.small_writes,
@@ -745,7 +745,8 @@ impl World {
                     matches!(fault, Fault::RollBack { .. } | Fault::RestoreVolumes { .. })
                 }),
             rollback_protection: self.plan.rollback_protection,
-            scrubs: self.plan.scrubs && self.machines[&server].reads == self.plan.newest_version(),
+            scrubs: self.plan.scrubs
+                && self.machines[&server].configured_format == self.plan.newest_version(),
             edits_list: self.plan.edited_list().is_some(),
             seed: self.plan.seed ^ u64::from(server) << 32,
         };
@@ -871,7 +872,7 @@ impl World {
                 self.after(1000, SimEvent::Restart { server });
             }
             let newest = self.plan.newest_version();
-            if std::mem::replace(&mut self.machine(server).reads, newest) < newest {
+            if std::mem::replace(&mut self.machine(server).configured_format, newest) < newest {
                 self.crash(server, false, 1000);
             }
         }

@@ -307,7 +307,7 @@ impl World {
         for server in 1..=world.plan.servers() {
             let disk = SimDisk::new(world.plan.seed ^ u64::from(server) << 40);
             let machine = SimMachine::new(disk, world.plan.drift_ppm, &mut world.rng);
-            let reads = if world.plan.upgrades {
+            let configured_format = if world.plan.upgrades {
                 data_format::FIRST
             } else {
                 world.plan.newest_version()
@@ -315,7 +315,7 @@ impl World {
             world.machines.insert(
                 server,
                 SimMachine {
-                    reads,
+                    configured_format,
                     list: first.has(2).then_some(first),
                     is_off: !first.has(server),
                     ..machine
@@ -549,7 +549,7 @@ impl World {
             self.invariants.leads(server, epoch, |position| {
                 process.pipeline.sequencer().zab().has(position)
             });
-            self.check_version(server, process.pipeline.journal().superblock().version);
+            self.check_data_format(server, &process);
             self.claim_epoch(server, epoch);
         }
         let zab = process.pipeline.sequencer().zab();
@@ -637,27 +637,32 @@ impl World {
         });
     }
 
-    /// Asserts that the ensemble moves only to a version that every member supports (V2). An older
-    /// server added later is rejected until it is upgraded, and so is one that missed the
-    /// bootstrap.
-    fn check_version(&mut self, server: u16, version: u16) {
+    /// Asserts that the ensemble moves to a data format only if its leader has learned that every
+    /// member reads it (V2).
+    fn check_data_format(&mut self, server: u16, process: &SimProcess) {
+        let version = process.pipeline.superblock().version;
         if version <= self.version_led {
             return;
         }
         self.version_led = version;
+        // A new data directory starts with it.
+        if version == data_format::FIRST {
+            return;
+        }
         // A bootstrap waits for no observer, and in a declared ensemble only for a majority.
         let may_be_absent = |member: u16| {
             self.invariants.batches_committed() == 0
                 && (self.plan.founded || member > self.plan.voters)
         };
-        let behind = self
+        let unknown = self
             .invariants
             .ensemble()
             .servers()
-            .find(|member| self.reads(*member) < version && !may_be_absent(*member));
+            .filter(|member| *member != server && !may_be_absent(*member))
+            .find(|member| !process.links.has_met(*member));
         assert!(
-            behind.is_none(),
-            "V2: server {server} leads with version {version}, which server {behind:?} does not read"
+            unknown.is_none(),
+            "V2: server {server} leads with format {version}, but has not met server {unknown:?}"
         );
     }
 

@@ -25,8 +25,7 @@ impl World {
             .process = Some(process);
     }
 
-    /// Connects two servers if both are up, not partitioned and compatible in version. Always
-    /// schedules the next attempt.
+    /// Connects two servers if both are up and not partitioned. Always schedules the next attempt.
     pub(super) fn connect(&mut self, a: u16, b: u16) {
         let again_us = 20_000 + self.rng.below(60_000) as u64;
         self.after(again_us, SimEvent::Connect { a, b });
@@ -40,8 +39,6 @@ impl World {
             && open
             && runs(a)
             && runs(b)
-            && self.reads(a) >= self.uses(b)
-            && self.reads(b) >= self.uses(a)
             && (self.can_dial(a, b) || self.can_dial(b, a))
             && self.passes_handshake(a, b)
         {
@@ -66,21 +63,24 @@ impl World {
         }
     }
 
-    /// Returns the newest data format that `server` supports.
-    pub(super) fn reads(&self, server: u16) -> u16 {
+    /// Returns the data format that `server` moves its ensemble to as the leader.
+    pub(super) fn configured_format(&self, server: u16) -> u16 {
         let machine = &self.machines[&server];
         machine
             .process
             .as_ref()
-            .map_or(machine.reads, |process| process.reads)
+            .map_or(machine.configured_format, |process| {
+                process.configured_format
+            })
     }
 
-    /// Returns the version that `server` reports to the negotiation of the data format.
+    /// Returns the version that `server` advertises in its handshakes.
     pub(super) fn link_version(&self, server: u16) -> u16 {
-        match self.reads(server) {
-            data_format::FIRST => data_format::FIRST,
-            _ if self.plan.oldest_links => link_version::OLDEST,
-            _ => link_version::CURRENT,
+        let awaits_upgrade = self.configured_format(server) < self.plan.newest_version();
+        if awaits_upgrade || self.plan.oldest_links {
+            link_version::OLDEST
+        } else {
+            link_version::CURRENT
         }
     }
 

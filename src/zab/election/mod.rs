@@ -256,7 +256,7 @@ impl ZabRole {
         } = request;
 
         // This server would log records that it cannot read after a restart (V1).
-        if !cx.supports(version) {
+        if falconer_wire::data_format::usable_up_to(version) != version {
             return cx.disconnect(peer, "epoch uses an unsupported data format");
         }
 

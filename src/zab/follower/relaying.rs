@@ -6,7 +6,7 @@ use crate::election::EpochVote;
 use crate::protocol::message::ZabMessage;
 use crate::replication::relay::REPORT_BEATS;
 use falconer_wire::members::NO_SERVER;
-use falconer_wire::{data_format, mutant};
+use falconer_wire::mutant;
 
 /// Election timeouts for which a server stops relaying after it has lagged for one timeout.
 const RECOVERY_TIMEOUTS: u64 = 10;
@@ -188,7 +188,6 @@ impl FollowerState {
         let now_ms = cx.now_ms;
         let committed = cx.log.committed();
         let timeout_ms = cx.timeouts.write_ms(cx.now_ms);
-        let is_understood = cx.data_format() >= data_format::RELAYS;
         let relay = &mut self.relay;
         relay.behind_since_ms = if self.leader_commit > committed {
             relay.behind_since_ms.or(Some(now_ms))
@@ -199,10 +198,7 @@ impl FollowerState {
             .behind_since_ms
             .is_some_and(|since_ms| now_ms >= since_ms + timeout_ms);
         let has_leader = self.serving && self.poll.is_none();
-        let could = is_understood
-            && has_leader
-            && !matches!(self.stage, FollowerStage::Snapshot(_))
-            && !lags;
+        let could = has_leader && !matches!(self.stage, FollowerStage::Snapshot(_)) && !lags;
         if relay.is_offered && !could {
             falconer_wire::mark!("lagging relay withdraws its offer");
             relay.offers_from_ms = now_ms + RECOVERY_TIMEOUTS * timeout_ms;

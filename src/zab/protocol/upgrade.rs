@@ -39,36 +39,4 @@ impl ZabContext {
         };
         data_format::usable_up_to(common).max(self.disk.promise().version)
     }
-
-    /// Whether this server can follow an epoch of `version`, even if it would not move to that
-    /// version as the leader.
-    pub(crate) fn supports(&self, version: u16) -> bool {
-        let newest = if self.config.version >= data_format::DEFAULT {
-            data_format::NEWEST
-        } else {
-            self.config.version
-        };
-        version <= newest && data_format::usable_up_to(version) == version
-    }
-
-    /// Whether every member and connected peer can read `version`, although the ensemble may not
-    /// use it.
-    pub(crate) fn do_all_read(&self, version: u16) -> bool {
-        let mut others = self
-            .voters
-            .servers()
-            .chain(self.outbox.peers())
-            .filter(|server| *server != self.me());
-        self.data_format() >= version
-            || others.all(|server| self.outbox.link_version(server) >= version)
-    }
-
-    /// Disconnects peers that do not support the version that the ensemble has moved to since their
-    /// handshake.
-    pub(crate) fn disconnect_outdated_peers(&mut self) {
-        let is_older = |peer: &u16| self.outbox.link_version(*peer) < self.disk.promise().version;
-        for peer in self.outbox.peers().filter(is_older).collect::<Vec<_>>() {
-            self.disconnect(peer, "peer does not support the ensemble's data format");
-        }
-    }
 }

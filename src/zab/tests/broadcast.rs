@@ -21,57 +21,35 @@ fn a_batch_durable_on_a_quorum_is_committed() {
     }
 }
 
-/// A voter and an observer are one release behind. The newer version is used only after both are
-/// upgraded.
+/// Nothing is known about the release of a member that is not connected, even if it is an observer.
 #[test]
-fn a_newer_version_is_used_once_all_servers_support_it() {
+fn a_newer_data_format_is_used_once_all_members_are_connected() {
     let mut net = ZabTestNet::new(3, 1, |_| ZabStartState::fresh(7));
-    let meet = |net: &mut ZabTestNet, server: u16, reads: u16| {
-        let now_ms = net.now_ms;
-        for other in (1..=4).filter(|other| *other != server) {
-            for (one, peer, version) in [(other, server, reads), (server, other, 2)] {
-                net.zab(one).peer_down(peer, now_ms);
-                net.zab(one).peer_up(peer, version, now_ms);
-            }
-        }
-    };
-    let versions = |net: &ZabTestNet| {
-        net.servers
-            .values()
+    let formats = |net: &ZabTestNet| {
+        let servers = net.servers.values();
+        servers
             .map(|server| server.zab.data_format())
             .collect::<Vec<_>>()
     };
-    for behind in [4, 1] {
-        net.zab(behind).cx.config.version = 1;
-        meet(&mut net, behind, 1);
-    }
     net.wait(1000);
-    let (leader, epoch) = net.leader().expect("both releases follow one leader");
-    assert_eq!(versions(&net), [1; 4]);
-    for (upgraded, expected) in [(1, [1; 4]), (4, [2; 4])] {
-        net.zab(upgraded).cx.config.version = 2;
-        meet(&mut net, upgraded, 2);
-        net.wait(1000);
-        assert_eq!(
-            versions(&net),
-            expected,
-            "with server {upgraded}; observers count, too"
-        );
-    }
+    let (leader, epoch) = net.leader().expect("a leader is elected");
+
+    let now_ms = net.now_ms;
+    net.zab(leader).peer_down(4, now_ms);
+    net.zab(4).peer_down(leader, now_ms);
+    net.zab(leader).cx.config.version = data_format::LARGE_TRANSACTIONS;
+    net.wait(1000);
+    assert_eq!(formats(&net), [data_format::DEFAULT; 4]);
+
+    let now_ms = net.now_ms;
+    net.zab(4).peer_up(leader, link_version::CURRENT, now_ms);
+    net.zab(leader).peer_up(4, link_version::OLDEST, now_ms);
+    net.wait(1000);
+    assert_eq!(formats(&net), [data_format::LARGE_TRANSACTIONS; 4]);
     assert!(
         net.leader()
             .is_some_and(|(now, later)| now == leader && later > epoch),
         "the epoch is renewed without an election"
-    );
-    net.given_up = Some(Vec::new());
-    let now_ms = net.now_ms;
-    net.zab(2).peer_up(4, 1, now_ms);
-    assert!(
-        matches!(
-            net.zab(2).next_effect(),
-            Some(ZabEffect::Disconnect { peer: 4, .. })
-        ),
-        "an older release is rejected after the upgrade"
     );
 }
 

@@ -118,7 +118,7 @@ impl ZabTestNet {
                     .get_mut(a)
                     .unwrap()
                     .zab
-                    .peer_up(*b, data_format::DEFAULT, 0)
+                    .peer_up(*b, link_version::CURRENT, 0)
             }
         }
         net

@@ -48,9 +48,7 @@ impl Leader {
                 },
             );
         }
-        let is_unreadable = state.replacement_has_child_sets(session)
-            && !cx.zab.do_all_read(data_format::KEEPER_CVERSION);
-        if cx.zab.data_format() < data_format::IDENTITIES_AND_TREES || is_unreadable {
+        if cx.zab.data_format() < data_format::IDENTITIES_AND_TREES {
             return cx.propose(
                 zxid,
                 wall_ms,

@@ -125,10 +125,10 @@ impl SequencerContext {
         }
 
         falconer_wire::mark!("requests in flight resubmitted to the next leader");
-        let requests =
-            self.in_flight
-                .undecided
-                .take(self.server(), self.config.boot, self.zab.data_format());
+        let requests = self
+            .in_flight
+            .undecided
+            .take(self.server(), self.config.boot);
         self.parked.push_front(requests);
     }
 

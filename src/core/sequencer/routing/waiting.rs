@@ -6,7 +6,6 @@
 use crate::acl::identities::Identities;
 use crate::handoff::message::{SubmitRequest, ToSequencer, op};
 use falconer_tree::id_map::IdMap;
-use falconer_wire::data_format::RELAYS;
 use falconer_wire::extension::opcode::LEAD;
 use falconer_wire::txn::Origin;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -183,13 +182,12 @@ struct ForwardedRequest {
 
 impl ForwardedRequest {
     /// Re-encodes the request for a new leader with its original identities, since the client may
-    /// have added more. A leadership transfer becomes a query whether the new leader is the target,
-    /// if the ensemble's protocol `version` supports that.
-    fn encode_for_resubmit(self, version: u16) -> Vec<u8> {
+    /// have added more. A leadership transfer becomes a query whether the new leader is the target.
+    fn encode_for_resubmit(self) -> Vec<u8> {
         let ToSequencer::Submit(submit) = ToSequencer::decode(&self.record) else {
             unreachable!("only submits are forwarded")
         };
-        let opcode = if submit.opcode == LEAD && version >= RELAYS {
+        let opcode = if submit.opcode == LEAD {
             op::LEADS
         } else {
             submit.opcode
@@ -375,7 +373,7 @@ impl UndecidedRequests {
 
     /// Takes the remaining requests, in their original order. Call once the new leader's history is
     /// known not to contain them.
-    pub(crate) fn take(&mut self, server: u16, boot: u32, version: u16) -> Vec<ParkedRequest> {
+    pub(crate) fn take(&mut self, server: u16, boot: u32) -> Vec<ParkedRequest> {
         let requests = self
             .by_conn
             .drain()
@@ -384,7 +382,7 @@ impl UndecidedRequests {
         requests.sort_unstable_by_key(|(_, sent)| sent.number);
         let park = |(shard, sent): (u16, ForwardedRequest)| ParkedRequest {
             crashes: sent.crashes,
-            ..ParkedRequest::new(server, boot, shard, sent.encode_for_resubmit(version))
+            ..ParkedRequest::new(server, boot, shard, sent.encode_for_resubmit())
         };
         requests.into_iter().map(park).collect()
     }
@@ -474,7 +472,7 @@ mod tests {
         assert_eq!(undecided.found(0, 7, 2), [(1, record(7, 1, opcode::SYNC))]);
         assert_eq!(undecided.found(0, 7, 2), []);
         let again: Vec<Vec<u8>> = undecided
-            .take(1, 1, RELAYS)
+            .take(1, 1)
             .into_iter()
             .map(|request| request.record)
             .collect();
