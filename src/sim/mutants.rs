@@ -538,4 +538,17 @@ pub const MUTANTS: &[(&str, &str)] = &[
         "SnapshotDropsChildSets",
         "a snapshot omits the counts of Keeper's cversion",
     ),
+    ("ResumeIsLost", "a paused connection is never read again"),
+    (
+        "ReadersSleep",
+        "a commit does not wake a shard that waits for any commit",
+    ),
+    (
+        "CreditWaitsForTimer",
+        "a shard is not woken when it is lent write credit",
+    ),
+    (
+        "SequencerWaitsForTimer",
+        "requests that a commit has released wait for the next heartbeat",
+    ),
 ];

@@ -279,6 +279,13 @@ pub struct RunPlan {
     /// Logs grow for lagging peers, as they do in every run with a rollback.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retains_logs: bool,
+    /// Threads sleep as they ask, and are woken by the server's rules. Otherwise every commit wakes
+    /// every shard and timers are up to a tick late, as on a busy host.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub sleeps: bool,
+    /// The budgets for writes and for waiting input are so small that a few clients exhaust them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub small_budgets: bool,
     /// The faults with their injection times in ms, in order.
     pub faults: Vec<(u64, Fault)>,
 }
@@ -293,6 +300,8 @@ const KINDS: usize = 21;
 const PRIORITY_SEEDS: u64 = 11;
 /// The seeds with this remainder by 16 have the oldest link version.
 const OLDEST_LINK_SEEDS: u64 = 4;
+/// The seeds with this remainder by 16 have 16 or 64 shards.
+const MANY_SHARDS_SEEDS: u64 = 2;
 /// The seeds with this remainder by 9 run in Keeper's mode.
 const KEEPER_SEEDS: u64 = 5;
 
@@ -344,6 +353,8 @@ impl RunPlan {
             client_room_bytes: None,
             log_bytes_max: None,
             retains_logs: false,
+            sleeps: false,
+            small_budgets: false,
             faults: Vec::new(),
         }
     }
@@ -388,6 +399,7 @@ impl RunPlan {
             oldest_links: seed % 16 == OLDEST_LINK_SEEDS,
             shares_secret: SimRng::new(seed ^ 0x5ec2).chance(50),
             read_timeouts: true,
+            sleeps: true,
             keeper_mode: seed % 9 == KEEPER_SEEDS,
             ..RunPlan::plain(seed)
         };
@@ -466,7 +478,25 @@ impl RunPlan {
             && !plan.has_sustained_slowness()
             && plan.story != Some(Story::Flapping);
 
+        plan.roll_contention(&mut SimRng::new(seed ^ 0xc4ed));
+
         plan
+    }
+
+    /// Gives some runs small budgets, and a few of those many shards that compete for them.
+    fn roll_contention(&mut self, rng: &mut SimRng) {
+        // These scenarios time the commits, or place their clients.
+        if self.has_sustained_slowness() || self.story == Some(Story::LongOutage) {
+            return;
+        }
+        let has_many_shards = self.seed % 16 == MANY_SHARDS_SEEDS;
+        self.small_budgets = has_many_shards || rng.chance(15);
+        if has_many_shards {
+            self.shards = if rng.chance(25) { 64 } else { 16 };
+            self.clients = self.clients.max(8);
+            // Idle shards tick too.
+            self.events_max *= 2;
+        }
     }
 
     /// Returns the data format that the ensemble reaches once every server is upgraded.

@@ -478,6 +478,8 @@ impl SoloServer {
                     .extend_from_slice(&bytes);
                 self.hang_up(client(conn));
             }
+            // Every shard runs in every round.
+            ShardAction::WakeShard(_) => {}
             ShardAction::Kerberos(conn) => self
                 .tokens
                 .push_back((client(conn), self.shards[shard].kerberos_token(conn))),

@@ -112,6 +112,9 @@ pub const SHARDS_MAX: usize = 256;
 /// Slots in the commit ring: the maximum number of durable batches that the slowest shard has not
 /// applied.
 pub const COMMIT_RING_SLOTS: usize = 4096;
+/// How long a thread sleeps before it retries work that no event will resume, for example because a
+/// ring is full.
+pub const RETRY_MS: u64 = 1;
 /// Bytes of submits waiting for space in a shard's ring above which the shard stops executing
 /// requests.
 pub const SUBMITS_BYTES_MAX: usize = 1 << 20;

@@ -71,9 +71,52 @@ fn can_wait(committed: &CommittedBatch) -> bool {
     is_small && !committed.audience().concerns_all()
 }
 
+/// What a shard that has announced its sleep waits for, apart from its own writes.
+pub struct SleepingShard<'a> {
+    /// See [`crate::shard::Shard::awaits_any_commit`].
+    pub awaits_any_commit: bool,
+    pub watches: &'a WatchFilter,
+}
+
+/// What the pipeline's host knows about the shards that read its commit ring.
+pub trait CommitReaders {
+    fn ring_slots(&self) -> u64;
+    /// Returns at least the number of batches that the slowest shard has not applied. It is cheaper
+    /// than [`CommitReaders::unapplied`].
+    fn unapplied_max(&self) -> u64;
+    fn unapplied(&self, shard: usize) -> u64;
+    /// Returns `None` for a shard that will find the batch before it sleeps.
+    fn sleeping(&self, shard: usize) -> Option<SleepingShard<'_>>;
+}
+
+/// Returns those of `shards` that a batch must wake once it is published: each that owes a client a
+/// response or an event, or lags by more than half the ring.
+pub fn shards_to_wake(
+    committed: &CommittedBatch,
+    readers: &impl CommitReaders,
+    shards: impl Iterator<Item = usize>,
+) -> impl Iterator<Item = usize> {
+    let mut probes = BatchProbes::new(committed);
+    let half_ring = readers.ring_slots() / 2;
+    let is_ring_filling = readers.unapplied_max() > half_ring;
+    shards.filter(move |shard| {
+        // A compaction produces no output. The `CatchUpTimer` takes care of it.
+        if committed.batch().is_none() {
+            return false;
+        }
+        let owes_response = committed.audience().may_be_from(*shard);
+        let is_late = is_ring_filling && readers.unapplied(*shard) > half_ring;
+        let is_waiting = |sleeping: SleepingShard<'_>| {
+            (sleeping.awaits_any_commit && !mutant!(ReadersSleep))
+                || probes.may_fire(sleeping.watches)
+        };
+        owes_response || is_late || readers.sleeping(*shard).is_some_and(is_waiting)
+    })
+}
+
 /// Tests one batch against the filters of several shards. It collects the probes once, and only if
 /// a shard has watches.
-pub struct BatchProbes<'a> {
+struct BatchProbes<'a> {
     committed: &'a CommittedBatch,
     probes: SmallVec<FilterProbe, 16>,
     /// The levels whose ancestors are among the probes.
@@ -81,7 +124,7 @@ pub struct BatchProbes<'a> {
 }
 
 impl<'a> BatchProbes<'a> {
-    pub fn new(committed: &'a CommittedBatch) -> BatchProbes<'a> {
+    fn new(committed: &'a CommittedBatch) -> BatchProbes<'a> {
         BatchProbes {
             committed,
             probes: SmallVec::new(),
@@ -90,7 +133,7 @@ impl<'a> BatchProbes<'a> {
     }
 
     /// Returns false only if the batch fires none of the watches that `filter` summarizes.
-    pub fn may_fire(&mut self, filter: &WatchFilter) -> bool {
+    fn may_fire(&mut self, filter: &WatchFilter) -> bool {
         if filter.is_empty() || self.committed.changes().len() > CHANGES_MAX {
             return !filter.is_empty();
         }

@@ -41,6 +41,7 @@ use falconer_log::snapshot::SnapshotPointer;
 use falconer_tree::{TreeState, TreeView};
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::mutant;
+use falconer_wire::zxid::Zxid;
 use falconer_zab::{RoleStatus, Zab, ZabStartState};
 use leader::leadership::Leader;
 use leader::ordering::Lookups;
@@ -62,6 +63,8 @@ pub struct Sequencer {
     lease: LeaseRenewal,
     pub(crate) pinned: PinnedBudget,
     held: HeldCommits,
+    /// The zxid of the last [`Sequencer::view_applied`].
+    applied: Zxid,
     next_reap_ms: u64,
     /// The next `TreeState` comes from another server's snapshot.
     has_new_state: bool,
@@ -82,6 +85,7 @@ impl Sequencer {
             lease: LeaseRenewal::new(lease),
             pinned: PinnedBudget::default(),
             held: HeldCommits::default(),
+            applied: Zxid::ZERO,
             next_reap_ms: now_ms + config.reap.interval_ms,
             has_new_state: false,
             cx: SequencerContext::new(config, start, now_ms),
@@ -218,6 +222,7 @@ impl Sequencer {
         wall_ms: i64,
     ) {
         let zxid = state.applied();
+        self.applied = zxid;
         let now = Now {
             state,
             ms: now_ms,
@@ -262,6 +267,17 @@ impl Sequencer {
             .update(live_bytes, pinned_bytes, spare_bytes, now_ms);
 
         self.unpark(now);
+    }
+
+    /// Returns whether [`Sequencer::view_applied`] has work now that the tree is at `applied`. It
+    /// runs first in an iteration, so it has not seen what that iteration went on to commit.
+    pub(crate) fn can_continue(&self, applied: Zxid) -> bool {
+        let leader = self.leader.as_deref();
+        let awaits_apply = leader.is_some_and(Leader::awaits_apply)
+            || matches!(self.cx.pacing, LargeTxnPacing::InFlight { .. });
+        (awaits_apply && applied != self.applied)
+            || leader.is_some_and(|leader| leader.can_advance(&self.cx))
+            || self.can_unpark()
     }
 
     /// Handles one record from a shard's ring.

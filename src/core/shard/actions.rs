@@ -17,7 +17,7 @@ const BYTES_PER_EVENT_FLUSH: usize = 8 << 10;
 const LARGE_SPARES_MAX: usize = 64;
 const SMALL_SPARE_BYTES_MAX: usize = 1 << 10;
 
-/// An action that the event loop must perform for a connection.
+/// An action that the event loop must perform.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ShardAction {
     /// The connection has output to send.
@@ -32,6 +32,8 @@ pub enum ShardAction {
     FourLetter(ConnId, [u8; 4], Box<[u8]>),
     /// Verify the token from `kerberos_token`, and pass the result to `kerberos_step`.
     Kerberos(ConnId),
+    /// Wake this other shard, which now [has a loan](super::Shard::has_loan).
+    WakeShard(u16),
 }
 
 #[derive(Default)]

@@ -94,7 +94,7 @@ impl ShardContext {
             read_cache: ReadCache::default(),
             conns: ConnectionTable::default(),
             sessions: SessionTable::new(shared.budgets),
-            scheduler: Scheduler::new(config.credit_pool.clone()),
+            scheduler: Scheduler::new(config.credit_pool.clone(), config.shard),
             budgets,
             reservations: Vec::new(),
             outstanding_elsewhere: 0,

@@ -42,7 +42,7 @@ pub use monitoring::{meter, sampler};
 pub use read::long_reads::{LongRead, LongReply};
 pub use read::reads;
 pub use session::login_throttle;
-pub use write::credit::CreditPool;
+pub use write::credit::{CreditPool, WriteBudgets};
 
 use crate::handoff::message::ToSequencer;
 use crate::watch::Watches;
@@ -50,6 +50,7 @@ use connection::conn::{ClientConn, ConnPhase};
 use context::ShardContext;
 use falconer_tree::TreeView;
 use falconer_wire::deadline::earliest;
+use falconer_wire::limits::{INPUT_SLACK_BYTES, RETRY_MS};
 use falconer_wire::zxid::Zxid;
 use limits::client_limit::ClientLimit;
 use std::sync::Arc;
@@ -70,7 +71,7 @@ use std::sync::Arc;
 /// | Actions | [`Shard::next_action`], [`Shard::take_output`], [`Shard::next_long_read`] |
 /// | End | [`Shard::end_iteration`], if it [has responses](Shard::has_responses) |
 ///
-/// The host may then sleep until [`Shard::wake_ms`]. The other methods serve operators and tests,
+/// The host may then sleep for [`Shard::idle_ms`]. The other methods serve operators and tests,
 /// at any time between these steps.
 pub struct Shard {
     cx: ShardContext,
@@ -84,6 +85,7 @@ pub struct Shard {
     /// The configured request size. The context's `config` has a lower one until the ensemble's
     /// version allows it.
     configured_frame_bytes: usize,
+    input_slack_bytes: usize,
     queued_limit: limits::memory_limits::QueuedLimit,
     shutdown: Option<connection::shutdown::ShardShutdown>,
 }
@@ -107,6 +109,7 @@ impl Shard {
             readers: changes::readers::Readers::new(config.watch_replay),
             rates: Default::default(),
             configured_frame_bytes,
+            input_slack_bytes: INPUT_SLACK_BYTES,
             queued_limit: Default::default(),
             shutdown: None,
             cx: ShardContext::new(config, state, shared),
@@ -246,7 +249,8 @@ impl Shard {
 
     /// Returns the next action, or `None` if there is no more for this loop iteration.
     pub fn next_action(&mut self) -> Option<ShardAction> {
-        self.cx.actions.pop(&mut self.cx.conns)
+        let wake = self.cx.scheduler.next_to_wake().map(ShardAction::WakeShard);
+        wake.or_else(|| self.cx.actions.pop(&mut self.cx.conns))
     }
 
     /// Takes the audit log lines written since the last call.
@@ -281,7 +285,13 @@ impl Shard {
         let has_events = self.delivery.has_work()
             || self.readers.queue.has_ready()
             || self.cx.actions.has_event_flushes();
-        (self.is_stalled() && self.cx.scheduler.is_round_spent()) || has_events
+        (self.is_stalled() && self.cx.scheduler.is_round_spent()) || has_events || self.has_loan()
+    }
+
+    /// Returns whether another shard has passed write credit to this one. A host checks this again
+    /// after it has announced its sleep.
+    pub fn has_loan(&self) -> bool {
+        self.cx.scheduler.has_loan()
     }
 
     /// Returns whether any connection may have undelivered events.
@@ -300,6 +310,21 @@ impl Shard {
     /// Returns whether this shard has writes in the pipeline.
     pub fn has_writes_in_flight(&self) -> bool {
         self.cx.scheduler.has_writes_in_flight()
+    }
+
+    /// Returns how long the host may sleep after this iteration if no event arrives.
+    pub fn idle_ms(&self, next_tick_ms: u64) -> u64 {
+        if self.has_more() {
+            return 0;
+        }
+        let is_draining = self.shutdown.is_some() && self.conns().next().is_some();
+        if self.is_stalled() || self.has_submits() || is_draining {
+            return RETRY_MS;
+        }
+        let wake_ms = self
+            .wake_ms()
+            .map_or(next_tick_ms, |ms| ms.min(next_tick_ms));
+        wake_ms.saturating_sub(self.cx.now_ms)
     }
 
     /// Returns the time in ms at which the shard must next wake up for a delayed connection, for
@@ -336,6 +361,12 @@ impl Shard {
     /// limit.
     pub fn set_outstanding_elsewhere(&mut self, requests: u64) {
         self.cx.outstanding_elsewhere = requests;
+    }
+
+    /// Sets the waiting input from which a connection is paused, for a host whose clients send
+    /// little.
+    pub fn set_input_slack_bytes(&mut self, bytes: usize) {
+        self.input_slack_bytes = bytes;
     }
 
     /// Replaces the rate limits.

@@ -93,7 +93,7 @@ impl Shard {
             }
             return;
         }
-        if conn.paused || conn.has_input_for(INPUT_SLACK_BYTES) {
+        if conn.paused || conn.has_input_for(self.input_slack_bytes) {
             self.pause_or_resume(conn);
         }
     }
@@ -101,7 +101,7 @@ impl Shard {
     /// Stops receiving while much input waits, and receives again once that can be executed.
     fn pause_or_resume(&mut self, conn: &mut ClientConn) {
         let may_receive = self.cx.may_execute(conn) || self.cx.may_receive_ahead(conn);
-        match conn.pause_change(may_receive) {
+        match conn.pause_change(may_receive, self.input_slack_bytes) {
             Some(true) => {
                 let message = || {
                     format!(
@@ -115,6 +115,7 @@ impl Shard {
                     .on_limit(ClientLimit::Pause, conn.peer, message);
                 self.cx.actions.push(ShardAction::Pause(conn.id));
             }
+            Some(false) if falconer_wire::mutant!(ResumeIsLost) => {}
             Some(false) => self.cx.actions.push(ShardAction::Resume(conn.id)),
             None => {}
         }

@@ -201,8 +201,7 @@ impl CoreLoop {
             .pipeline
             .as_ref()
             .map_or(u64::MAX, |pipeline| pipeline.idle_ms(now));
-        let idle =
-            Duration::from_millis(self.shard.idle_ms(now).min(pipeline_ms).min(SLEEP_MS_MAX));
+        let idle = Duration::from_millis(self.shard.idle_ms().min(pipeline_ms).min(SLEEP_MS_MAX));
         let idle = self
             .pipeline
             .as_ref()

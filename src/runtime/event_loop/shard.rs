@@ -21,6 +21,7 @@ use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::message::FromSequencer;
 use falconer_core::pipeline::{ClockReading, CoreControl};
 use falconer_core::shard::{AuditLines, LongRead, Shard, ShardAction};
+use falconer_wire::limits::RETRY_MS;
 use std::net::SocketAddr;
 use std::os::fd::{OwnedFd, RawFd};
 use std::sync::atomic::Ordering;
@@ -29,8 +30,6 @@ use std::time::{Duration, Instant};
 
 /// Time budget for TLS handshakes per loop iteration. At least one handshake always advances.
 const HANDSHAKE_BUDGET: Duration = Duration::from_millis(1);
-/// Retry interval while the ring to the pipeline is full.
-const RETRY_MS: u64 = 1;
 /// Maximum wait at shutdown for clients that do not read their responses or whose requests are
 /// still queued.
 const DRAIN_TIMEOUT_MS: u64 = 400;
@@ -69,8 +68,6 @@ pub(crate) struct ShardDriver {
     /// Time at which the pipeline began waiting for this shard's clients to get their outstanding
     /// responses.
     draining_since_ms: Option<u64>,
-    /// True if some requests did not fit in the ring to the pipeline.
-    stuck: bool,
     next_tick_ms: u64,
     tick_ms: u64,
     /// Requests in flight as last shared with the other shards; `None` if they are not limited.
@@ -98,7 +95,6 @@ impl ShardDriver {
             listeners: Vec::new(),
             closed: false,
             draining_since_ms: None,
-            stuck: false,
             next_tick_ms: 0,
             tick_ms,
             outstanding_shared: limited.then_some(0),
@@ -170,9 +166,11 @@ impl ShardDriver {
             .set_outstanding_elsewhere(total.saturating_sub(ours));
     }
 
-    /// Returns true if batches or responses are waiting for the next iteration.
+    /// Returns true if batches, responses or credit are waiting for the next iteration.
     pub(crate) fn has_pending(&self) -> bool {
-        self.channels.commits.has_pending() || self.channels.responses.has_pending()
+        self.channels.commits.has_pending()
+            || self.channels.responses.has_pending()
+            || self.shard.has_loan()
     }
 
     // ---- events
@@ -447,7 +445,6 @@ impl ShardDriver {
         if self.shard.has_submits() {
             self.send_submits(ring);
         }
-        self.stuck = self.shard.is_stalled() || self.shard.has_submits();
     }
 
     fn send_submits(&mut self, ring: &mut IoRing) {
@@ -524,6 +521,9 @@ impl ShardDriver {
             }
             ShardAction::Pause(conn) => self.sockets.pause(ring, conn),
             ShardAction::Resume(conn) => self.sockets.resume(conn),
+            ShardAction::WakeShard(core) => {
+                self.channels.server.cores[usize::from(core)].wake(ring)
+            }
             ShardAction::FourLetter(conn, word, argument) => {
                 self.sockets.on_four_letter_command(conn);
                 let address = self.shard.address_of(conn);
@@ -579,15 +579,15 @@ impl ShardDriver {
     }
 
     /// Returns how long this shard may sleep, in ms.
-    pub(crate) fn idle_ms(&self, now: Uptime) -> u64 {
-        if self.tls.are_waiting() || self.shard.has_more() {
+    pub(crate) fn idle_ms(&self) -> u64 {
+        if self.tls.are_waiting() {
             return 0;
         }
-        if self.stuck || self.draining_since_ms.is_some() {
-            return RETRY_MS;
+        let idle_ms = self.shard.idle_ms(self.next_tick_ms);
+        match self.draining_since_ms {
+            Some(_) => idle_ms.min(RETRY_MS),
+            None => idle_ms,
         }
-        let wake_ms = self.shard.wake_ms().unwrap_or(u64::MAX);
-        wake_ms.min(self.next_tick_ms).saturating_sub(now.ms)
     }
 
     // ---- stats

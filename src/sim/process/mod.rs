@@ -4,28 +4,28 @@
 
 mod memory;
 mod settings;
+mod shard;
+mod wake;
 
 pub(crate) use settings::{ProcessSettings, waiting_config};
 
 use crate::archive::SimArchive;
-use crate::checker::violated;
 use crate::links::SimPeerLinks;
 use falconer_core::conn_id::ConnId;
-use falconer_core::feed::{ArchiveRead, FeedHub};
+use falconer_core::feed::FeedHub;
 use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::lease::ServerLease;
-use falconer_core::handoff::message::{FromSequencer, next_record};
-use falconer_core::handoff::wake::BatchProbes;
+use falconer_core::handoff::wake::{CatchUpTimer, CommitReaders};
 use falconer_core::integrity::IntegrityConfig;
 use falconer_core::pipeline::LoadPermit;
 use falconer_core::pipeline::work::{BackgroundTask, LaneWorker, TaskLane, TaskResult};
 use falconer_core::pipeline::{
-    AppliedTree, ClockReading, CoreControl, LoadError, PeerEvent, Pipeline, PipelineEffect,
-    PipelineInputs, ShardMessage, load_state,
+    AppliedTree, ClockReading, LoadError, PeerEvent, Pipeline, PipelineEffect, PipelineInputs,
+    ShardMessage, load_state,
 };
 use falconer_core::pipeline::{PipelineParts, read_start_state};
 use falconer_core::shard::ShardShared;
-use falconer_core::shard::{LongRead, Shard, ShardAction, ShardConfig};
+use falconer_core::shard::{Shard, ShardConfig};
 use falconer_log::recovery::RecoveredLog;
 use falconer_log::snapshot::SnapshotPointer;
 use falconer_log::testing::disk::SimDisk;
@@ -39,10 +39,11 @@ use falconer_zab::message::EncodedPeerMessage;
 use falconer_zab::peer::{PeerAddress, Roster};
 use memory::SmallPool;
 use settings::{
-    HASH_SEED, SCRUB_INTERVAL_MS, TICK_MS, feed_config, log_config, pipeline_config, roster,
-    sequencer_config, shard_config,
+    HASH_SEED, SCRUB_INTERVAL_MS, SMALL_INPUT_SLACK_BYTES, feed_config, log_config,
+    pipeline_config, roster, sequencer_config, shard_config,
 };
-use std::collections::{BTreeMap, VecDeque};
+use shard::SimShard;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -101,27 +102,6 @@ pub(crate) struct SimThread {
     pub worker: LaneWorker<Rc<SimDisk>>,
 }
 
-pub(crate) struct SimShard {
-    pub shard: Shard,
-    /// Number of batches of `published` that this shard has applied.
-    applied: usize,
-    /// Number of further batches for which the pipeline has not woken it.
-    slept_through: usize,
-    responses: VecDeque<FromSequencer>,
-    orders: VecDeque<CoreControl>,
-    /// Answered in the next loop iteration, after the batches committed by then.
-    long_read: Option<LongRead>,
-    /// Likewise.
-    archive_read: Option<ArchiveRead>,
-    /// Bytes received from clients, by connection.
-    pub inbox: VecDeque<(ConnId, Vec<u8>)>,
-    next_tick_ms: u64,
-    /// The pipeline is waiting for this shard to drain its responses.
-    parting: bool,
-    /// Time of the shard's next loop iteration, in µs.
-    pub turn_us: Option<u64>,
-}
-
 /// A simulated server process.
 pub(crate) struct SimProcess {
     pub incarnation: u64,
@@ -133,6 +113,11 @@ pub(crate) struct SimProcess {
     /// `None` if the run has no consumers.
     archive: Option<SimArchive>,
     published: Vec<Arc<CommittedBatch>>,
+    /// See [`crate::plan::RunPlan::sleeps`].
+    sleeps: bool,
+    catch_up: CatchUpTimer,
+    /// The shards that another thread has woken, until the world schedules their turns.
+    pub woken: BTreeSet<usize>,
     /// Maximum number of batches by which a shard may lag.
     ring_slots: usize,
     /// The zxid of the last [`ProcessEffect::Published`].
@@ -152,6 +137,10 @@ pub(crate) struct SimProcess {
     pub(crate) roster: Option<(Roster, (String, u16))>,
     /// Time of the pipeline's next loop iteration, in µs.
     pub turn_us: Option<u64>,
+    /// An event, and not only a timer, has asked for that iteration.
+    pub is_woken: bool,
+    /// The clock of the last iteration, if the sleep after it is to be checked.
+    pub slept_at: Option<ClockReading>,
     pub outs: Vec<ProcessEffect>,
     /// A graceful stop was requested.
     pub stops: bool,
@@ -254,22 +243,16 @@ impl SimProcess {
                 feed: feed.clone(),
                 lease: lease.clone(),
             };
-            Shard::new(config, tree.view().clone(), shared)
+            let mut shard = Shard::new(config, tree.view().clone(), shared);
+            if settings.small_budgets {
+                shard.set_input_slack_bytes(SMALL_INPUT_SLACK_BYTES);
+            }
+            shard
         };
-        let shard = |k| SimShard {
-            shard: build_shard(k),
-            applied: 0,
-            slept_through: 0,
-            responses: VecDeque::new(),
-            orders: VecDeque::new(),
-            long_read: None,
-            archive_read: None,
-            inbox: VecDeque::new(),
-            next_tick_ms: 0,
-            parting: false,
-            turn_us: None,
-        };
-        let shards = (0..settings.shards).map(shard).collect();
+        let shards = (0..settings.shards)
+            .map(build_shard)
+            .map(SimShard::new)
+            .collect();
         let thread = |lane| {
             (
                 lane,
@@ -321,6 +304,9 @@ impl SimProcess {
             shards,
             pipeline,
             published: Vec::new(),
+            sleeps: settings.sleeps,
+            catch_up: CatchUpTimer::default(),
+            woken: BTreeSet::new(),
             reported: Zxid::ZERO,
             ring_slots: if settings.tight { 4 } else { COMMIT_RING_SLOTS },
             requests: vec![VecDeque::new(); settings.shards],
@@ -332,6 +318,8 @@ impl SimProcess {
             links: SimPeerLinks::default(),
             roster,
             turn_us: None,
+            is_woken: false,
+            slept_at: None,
             outs: Vec::new(),
             stops: false,
             scrubbing: None,
@@ -366,41 +354,6 @@ impl SimProcess {
         self.carry_out();
     }
 
-    // ---- a shard
-
-    /// Takes responses, then applies published batches. The order matters: responses belong between
-    /// transactions.
-    fn hear(&mut self, k: usize, now_ms: u64, mut applied: impl FnMut(&TreeView)) {
-        if let Some(pool) = &self.pool {
-            pool.measure(self.shards.iter().map(|host| &host.shard));
-        }
-
-        let host = &mut self.shards[k];
-        host.shard.begin_iteration(now_ms * 1000);
-        while let Some(message) = host.responses.pop_front() {
-            // The response may release a read that sets a watch.
-            host.slept_through = 0;
-            host.shard.on_sequencer_message(message);
-        }
-        while let Some(committed) = self.published.get(host.applied) {
-            let events = (host.slept_through > 0).then(|| host.shard.report().events);
-            let is_last = self.published.get(host.applied + 1).is_none();
-            host.shard.apply_in_sequence(committed, is_last);
-            if events.is_some_and(|events| events != host.shard.report().events) {
-                violated(
-                    "W8",
-                    format_args!(
-                        "shard {k} was not woken for the watch events of {}",
-                        committed.view().applied()
-                    ),
-                );
-            }
-            host.slept_through = host.slept_through.saturating_sub(1);
-            host.applied += 1;
-            applied(committed.view());
-        }
-    }
-
     /// Drops the batches that every shard has applied, so that their views pin no memory.
     pub(crate) fn release_applied(&mut self) {
         let applied = self
@@ -421,123 +374,6 @@ impl SimProcess {
         }
     }
 
-    /// Whether shard `k` has pending input.
-    pub(crate) fn has_pending(&self, k: usize) -> bool {
-        let host = &self.shards[k];
-        host.applied < self.published.len()
-            || !host.responses.is_empty()
-            || !host.orders.is_empty()
-            || self.has_reads(k)
-    }
-
-    /// Whether shard `k` waits for a background read, or has consumers to serve.
-    fn has_reads(&self, k: usize) -> bool {
-        let host = &self.shards[k];
-        host.long_read.is_some()
-            || host.archive_read.is_some()
-            || (self.archive.is_some() && host.shard.has_more())
-    }
-
-    /// Runs one loop iteration of a shard. Returns true if the pipeline has new input.
-    pub(crate) fn shard_turn(
-        &mut self,
-        k: usize,
-        now_ms: u64,
-        applied: impl FnMut(&TreeView),
-    ) -> bool {
-        self.hear(k, now_ms, applied);
-        while let Some(order) = self.shards[k].orders.pop_front() {
-            self.obey(k, order);
-        }
-        let host = &mut self.shards[k];
-        while let Some((conn, bytes)) = host.inbox.pop_front() {
-            host.shard.receive(conn, &bytes);
-        }
-        if let Some(read) = host.long_read.take() {
-            host.shard.long_reply(read.answer());
-        }
-        if let Some((read, archive)) = host.archive_read.take().zip(self.archive.as_mut()) {
-            host.shard
-                .archive_reply(archive.read(&self.pipeline, HASH_SEED, read, now_ms));
-        }
-        if now_ms >= host.next_tick_ms {
-            host.next_tick_ms = now_ms + TICK_MS;
-            host.shard.tick();
-            if let Some(archive) = &mut self.archive {
-                archive.tick(now_ms);
-            }
-        }
-        self.act(k);
-        !self.requests[k].is_empty()
-            || !self.notices.is_empty()
-            || self.pipeline.next_shard_message().is_some()
-            || self.has_reads(k)
-    }
-
-    fn obey(&mut self, k: usize, order: CoreControl) {
-        let host = &mut self.shards[k];
-        match order {
-            CoreControl::Evict => {
-                host.shard.evict();
-                self.notices.push_back(ThreadNotice::Evicted);
-            }
-            CoreControl::Leave => {
-                host.parting = true;
-                host.shard.leave();
-            }
-            CoreControl::Swap(view) => {
-                host.shard.replace_state(view);
-                self.notices.push_back(ThreadNotice::Swapped);
-            }
-        }
-    }
-
-    fn act(&mut self, k: usize) {
-        let host = &mut self.shards[k];
-        let requests = &mut self.requests[k];
-        host.submit(requests);
-        host.shard.resume();
-        host.submit(requests);
-        while let Some(action) = host.shard.next_action() {
-            let (conn, close) = match action {
-                ShardAction::Flush(conn) => (conn, false),
-                ShardAction::Close(conn) => (conn, true),
-                ShardAction::Pause(_)
-                | ShardAction::Resume(_)
-                | ShardAction::FourLetter(..)
-                | ShardAction::Kerberos(_) => continue,
-            };
-            if close && host.shard.has_lost_lease(conn) {
-                self.lease_closes.push((k, conn));
-            }
-            let bytes = if close {
-                host.shard.take_last_output(conn)
-            } else {
-                host.shard.take_output(conn)
-            };
-            self.outs.push(ProcessEffect::Client {
-                shard: k,
-                conn,
-                bytes: bytes.clone(),
-                close,
-            });
-            host.shard.sent(conn, bytes);
-            if close {
-                host.shard.closed(conn);
-            }
-            host.submit(requests);
-        }
-        host.long_read = host
-            .long_read
-            .take()
-            .or_else(|| host.shard.next_long_read());
-        host.archive_read = host.archive_read.or_else(|| host.shard.next_archive_read());
-        if host.shard.conns().next().is_none() && std::mem::take(&mut host.parting) {
-            self.notices.push_back(ThreadNotice::ShardDrained);
-        }
-        host.shard.check_accounts();
-    }
-
     // ---- the pipeline
 
     /// Runs one loop iteration of the pipeline.
@@ -556,6 +392,14 @@ impl SimProcess {
         if let Some(view) = self.scrubbing.take() {
             self.pipeline.scrubbed(view.applied(), view.scrub(), 0, now);
         }
+        self.run_pipeline(now);
+        self.scrubbing = self.pipeline.next_scrub(now);
+        if let Some((roster, _)) = &mut self.roster {
+            roster.update(&self.pipeline.replication_view());
+        }
+    }
+
+    fn run_pipeline(&mut self, now: ClockReading) {
         let SimProcess {
             pipeline,
             links,
@@ -572,11 +416,8 @@ impl SimProcess {
             now,
         );
         self.carry_out();
+        self.wake_lagging(now.ms);
         self.links.end_turn();
-        self.scrubbing = self.pipeline.next_scrub(now);
-        if let Some((roster, _)) = &mut self.roster {
-            roster.update(&self.pipeline.replication_view());
-        }
     }
 
     /// Performs the pipeline's effects that stay within the process.
@@ -625,6 +466,7 @@ impl SimProcess {
                     for host in &mut self.shards {
                         host.orders.push_back(order.clone());
                     }
+                    self.woken.extend(0..self.shards.len());
                 }
                 PipelineEffect::Quarantine => self.outs.push(ProcessEffect::Quarantine),
                 PipelineEffect::Restart => {
@@ -649,52 +491,15 @@ impl SimProcess {
         }
         while let Some(message) = self.pipeline.next_shard_message() {
             match message {
-                ShardMessage::Sequencer { shard, message } => self.shards[usize::from(*shard)]
-                    .responses
-                    .push_back(*message),
-                ShardMessage::Batch(committed) => {
-                    let slowest = self
-                        .shards
-                        .iter()
-                        .map(|host| host.applied)
-                        .min()
-                        .expect("a server has a shard");
-                    if self.published.len() - slowest >= self.ring_slots {
-                        return;
-                    }
-                    let mut probes = BatchProbes::new(committed);
-                    for host in &mut self.shards {
-                        let is_asleep = host.applied + host.slept_through == self.published.len()
-                            && host.has_only_watches();
-                        host.slept_through += usize::from(
-                            is_asleep && !probes.may_fire(host.shard.watches().filter()),
-                        );
-                    }
-                    self.published.push(committed.clone());
+                ShardMessage::Sequencer { shard, message } => {
+                    let shard = usize::from(*shard);
+                    self.shards[shard].responses.push_back(*message);
+                    self.woken.insert(shard);
                 }
+                ShardMessage::Batch(_) if self.unapplied_max() >= self.ring_slots() => return,
+                ShardMessage::Batch(committed) => self.publish(committed.clone()),
             }
             self.pipeline.pop_shard_message();
-        }
-    }
-}
-
-impl SimShard {
-    /// Whether nothing but a watch can make a batch matter to this shard.
-    fn has_only_watches(&self) -> bool {
-        !self.shard.has_event_backlog()
-            && !self.shard.awaits_any_commit()
-            && self.shard.conns().all(|conn| conn.pending.is_empty())
-    }
-
-    /// Moves the shard's submitted requests into the ring, record by record.
-    fn submit(&mut self, ring: &mut VecDeque<Vec<u8>>) {
-        while self.shard.has_submits() {
-            let submits = std::mem::take(self.shard.submits());
-            let mut rest = &submits[..];
-            while let Some((record, behind)) = next_record(rest) {
-                ring.push_back(record.to_vec());
-                rest = behind;
-            }
         }
     }
 }

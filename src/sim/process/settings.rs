@@ -9,7 +9,7 @@ use falconer_core::prepare::PrepareConfig;
 use falconer_core::sequencer::{
     LocalSessionConfig, MembersConfig, SequencerConfig, SequencerQueueLimits,
 };
-use falconer_core::shard::ShardConfig;
+use falconer_core::shard::{CreditPool, ShardConfig, WriteBudgets};
 use falconer_log::LogConfig;
 use falconer_tree::TreeState;
 use falconer_wire::data_format;
@@ -22,6 +22,7 @@ use falconer_wire::random::SimRng;
 use falconer_zab::ZabConfig;
 use falconer_zab::peer::{PeerAddress, Roster};
 use falconer_zab::priority::DEFAULT_PRIORITY;
+use std::sync::Arc;
 
 /// Interval of shard reports to the pipeline and of session checks.
 pub(super) const TICK_MS: u64 = 50;
@@ -29,6 +30,16 @@ pub(super) const TICK_MS: u64 = 50;
 pub(super) const HASH_SEED: u64 = 0;
 /// Interval between scrubs, and between digest comparisons.
 pub(super) const SCRUB_INTERVAL_MS: u64 = 250;
+
+/// A typical write costs 3,000, so a connection needs credit for its second one.
+const SMALL_WRITE_BUDGETS: WriteBudgets = WriteBudgets {
+    connection: 3_000,
+    shard: 20_000,
+    pool: 8_000,
+    loan_min: 4_000,
+};
+/// A few requests.
+pub(super) const SMALL_INPUT_SLACK_BYTES: usize = 128;
 
 /// The settings of a server that differ between runs.
 #[derive(Clone, Debug)]
@@ -57,6 +68,10 @@ pub(crate) struct ProcessSettings {
     pub relays: bool,
     /// Uses very small queue limits.
     pub tight: bool,
+    /// See [`crate::plan::RunPlan::sleeps`].
+    pub sleeps: bool,
+    /// See [`crate::plan::RunPlan::small_budgets`].
+    pub small_budgets: bool,
     /// See [`crate::plan::RunPlan::small_writes`].
     pub small_writes: bool,
     /// See [`crate::plan::RunPlan::offloads`].
@@ -208,7 +223,13 @@ pub(super) fn shard_config(settings: &ProcessSettings, boot: u32) -> ShardConfig
     } else {
         (READ_WORK_MAX, TURN_WORK_MAX)
     };
+    let budgets = if settings.small_budgets {
+        SMALL_WRITE_BUDGETS
+    } else {
+        WriteBudgets::default()
+    };
     ShardConfig {
+        credit_pool: Arc::new(CreditPool::new(budgets)),
         server,
         boot,
         alone,

@@ -322,8 +322,8 @@ impl World {
             .and_then(|m| m.process.as_mut())
             .filter(|p| p.incarnation == incarnation)
         {
-            process.shards[shard].inbox.retain(|(c, _)| *c != conn);
-            process.shards[shard].shard.closed(conn);
+            process.shards[shard].close(conn);
+            self.on_socket_event(server, shard);
         }
         self.hang_up(client);
     }

@@ -53,7 +53,9 @@ impl World {
                 {
                     Some(mut process) => {
                         if is_gone {
-                            process.shards[shard].shard.closed(conn);
+                            process.shards[shard].close(conn);
+                            process.woken.insert(shard);
+                            self.deliver_wake_ups(&mut process, server);
                         } else if !bytes.is_empty() {
                             process.shards[shard].inbox.push_back((conn, bytes));
                             self.wake_shard(&mut process, server, shard, 100);

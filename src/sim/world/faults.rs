@@ -733,6 +733,8 @@ impl World {
                 .filter(|_| self.machines[&server].configured_format == self.plan.newest_version()),
             relays: self.plan.relays,
             tight: self.plan.tight,
+            sleeps: self.plan.sleeps,
+            small_budgets: self.plan.small_budgets,
             small_writes: self.plan.small_writes,
             offloads: self.plan.offloads,
             tunes: self.plan.tunes,

@@ -56,6 +56,7 @@ mod shortage;
 mod slowness;
 #[cfg(test)]
 mod tests;
+mod turns;
 
 const SEGMENT_BYTES: u64 = 64 << 10;
 /// Upper bound on the size of a simulated client's request.
@@ -529,6 +530,7 @@ impl World {
 
         f(self, &mut process);
         process.carry_out();
+        self.deliver_wake_ups(&mut process, server);
         // While its disk is slow, the views stay pinned, as they would by slow backups.
         let has_memory_limit =
             self.plan.limited_server == Some(server) || self.plan.tree_room_bytes.is_some();
@@ -574,67 +576,6 @@ impl World {
             self.repair(server, repair, &cause.to_string());
         }
         self.start_io(server);
-    }
-
-    fn shard_turn(&mut self, server: u16, incarnation: u64, shard: usize) {
-        let event = SimEvent::ShardTurn {
-            server,
-            incarnation,
-            shard,
-        };
-        self.with_process(server, incarnation, event, |world, process| {
-            if process.shards[shard]
-                .turn_us
-                .take_if(|due| *due <= world.now_us)
-                .is_none()
-            {
-                return;
-            }
-            let now_ms = world.clock_ms(server);
-            let events = process.shard_turn(shard, now_ms, |state| world.agree(server, state));
-            let astray = process.shards[shard].shard.report().answers_astray;
-            assert_eq!(
-                astray, 0,
-                "E2: shard {shard} of server {server} receives unexpected responses"
-            );
-            world.wake_shard(process, server, shard, 50_000);
-            if events {
-                world.wake_pipeline(process, server, 5);
-            }
-        });
-    }
-
-    fn pipeline_turn(&mut self, server: u16, incarnation: u64) {
-        let event = SimEvent::PipelineTurn {
-            server,
-            incarnation,
-        };
-        self.with_process(server, incarnation, event, |world, process| {
-            if process
-                .turn_us
-                .take_if(|due| *due <= world.now_us)
-                .is_none()
-            {
-                return;
-            }
-            let now = world.clock(server);
-            process.pipeline_turn(now, |state| world.agree(server, state));
-            world.check_waits(server, process.pipeline.sequencer());
-            let waits =
-                process.pipeline.next_shard_message().is_some() || process.links.has_pending();
-            let most_ms = if waits { 1 } else { 50 };
-            let next_ms = process
-                .pipeline
-                .deadline_ms(now, most_ms)
-                .clamp(now.ms + 1, now.ms + most_ms);
-            world.wake_pipeline(process, server, (next_ms - now.ms) * 1000);
-            for shard in 0..process.shards.len() {
-                if process.has_pending(shard) {
-                    let delay_us = 3 + world.rng.below(40) as u64;
-                    world.wake_shard(process, server, shard, delay_us);
-                }
-            }
-        });
     }
 
     /// Asserts that the ensemble moves to a data format only if its leader has learned that every
@@ -735,36 +676,6 @@ impl World {
             forwards && proposes && parks && keeps_up,
             "L3: queues of server {server} exceed their limits: {waits:?}"
         );
-    }
-
-    /// Schedules a pipeline loop iteration within `delay_us`, unless one is due earlier.
-    fn wake_pipeline(&mut self, process: &mut SimProcess, server: u16, delay_us: u64) {
-        let at_us = self.now_us + delay_us;
-        if process.turn_us.is_none_or(|due| due > at_us) {
-            process.turn_us = Some(at_us);
-            self.at(
-                at_us,
-                SimEvent::PipelineTurn {
-                    server,
-                    incarnation: process.incarnation,
-                },
-            );
-        }
-    }
-
-    fn wake_shard(&mut self, process: &mut SimProcess, server: u16, shard: usize, delay_us: u64) {
-        let at_us = self.now_us + delay_us;
-        if process.shards[shard].turn_us.is_none_or(|due| due > at_us) {
-            process.shards[shard].turn_us = Some(at_us);
-            self.at(
-                at_us,
-                SimEvent::ShardTurn {
-                    server,
-                    incarnation: process.incarnation,
-                    shard,
-                },
-            );
-        }
     }
 }
 

@@ -57,6 +57,7 @@ impl World {
         } else {
             shard.closed(conn);
         }
+        self.on_socket_event(server, 0);
     }
 }
 

@@ -36,6 +36,8 @@ const RARE: &[&str] = &[
     "peer snapshot installed",
     "data format upgraded",
     "read error at startup",
+    "request waits in a paused socket",
+    "shard queues for write credit",
     "batch applied before the follower logs it",
     "batches applied while recovery scans the log",
     "request deferred behind a large transaction",

@@ -31,6 +31,7 @@ use falconer_log::snapshot::SnapshotPointer;
 use falconer_log::{self as log, DiskRoom, Journal, LogWriteId};
 use falconer_wire::batch::Batch;
 use falconer_wire::deadline::earliest;
+use falconer_wire::limits::RETRY_MS;
 use falconer_wire::zxid::Zxid;
 use falconer_zab::RoleStatus;
 use falconer_zab::ZabStartState;
@@ -40,6 +41,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Compaction interval when idle. At this rate a million nodes are freed in about three seconds.
 const IDLE_COMPACTION_MS: u64 = 3;
+
+/// Interval at which the pipeline runs while a deadline waits for a completion.
+const OVERDUE_MS: u64 = 5;
 
 /// Configuration of the pipeline.
 #[derive(Clone, Copy, Debug)]
@@ -616,8 +620,21 @@ impl Pipeline {
         self.commit_window.end_us().filter(|_| !self.is_busy())
     }
 
-    /// Returns when the next iteration is due if no event arrives. A deadline that has already
-    /// passed is waiting for a completion, and is checked again after `timeout_ms`.
+    /// Returns when the next iteration is due if no event arrives.
+    pub fn wake_ms(&self, now: ClockReading) -> u64 {
+        let can_continue =
+            !self.is_busy() && self.sequencer.can_continue(self.tree.view().applied());
+        if can_continue && !falconer_wire::mutant!(SequencerWaitsForTimer) {
+            now.ms
+        } else if self.has_more() {
+            now.ms + RETRY_MS
+        } else {
+            self.deadline_ms(now, OVERDUE_MS)
+        }
+    }
+
+    /// Returns the next deadline. One that has already passed is waiting for a completion, and is
+    /// checked again after `timeout_ms`.
     pub fn deadline_ms(&self, now: ClockReading, timeout_ms: u64) -> u64 {
         if self.is_busy() {
             return now.ms + timeout_ms;

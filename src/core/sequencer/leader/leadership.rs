@@ -134,6 +134,17 @@ impl Leader {
         leader
     }
 
+    /// Returns whether proposals wait until a certain transaction is applied.
+    pub(crate) fn awaits_apply(&self) -> bool {
+        !self.accepts_requests() || self.reconfig.is_some() || self.replacing.is_some()
+    }
+
+    /// Returns whether the next iteration would begin to serve, or end an aborted transfer.
+    pub(crate) fn can_advance(&self, cx: &SequencerContext) -> bool {
+        let can_serve = self.stage == EpochStage::Started && self.proposes(cx);
+        can_serve || (self.transfer.is_some() && !cx.zab.is_yielding())
+    }
+
     /// Starts serving once (e,0) is applied, and completes what the membership needs.
     pub(crate) fn advance_epoch(&mut self, cx: &mut SequencerContext, now: Now<'_>) {
         if !self.accepts_requests() {

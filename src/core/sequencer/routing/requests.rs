@@ -61,16 +61,18 @@ impl Sequencer {
         }
     }
 
+    pub(crate) fn can_unpark(&self) -> bool {
+        if self.cx.parked.is_empty() {
+            return false;
+        }
+        let orders = self.proposes() && self.cx.has_proposal_capacity();
+        (self.cx.forwards() || orders) && self.cx.has_forward_capacity()
+    }
+
     /// Orders or forwards parked requests for as long as that is possible.
     pub(crate) fn unpark(&mut self, now: Now<'_>) {
-        while !self.cx.parked.is_empty() {
+        while self.can_unpark() {
             let forwards = self.cx.forwards();
-            let orders = self.proposes() && self.cx.has_proposal_capacity();
-            let can_proceed = forwards || orders;
-            if !self.cx.has_forward_capacity() || !can_proceed {
-                return;
-            }
-
             let Some(request) = self
                 .cx
                 .parked

@@ -483,11 +483,11 @@ impl ClientConn {
     /// Returns `Some(true)` to pause receiving, `Some(false)` to resume and `None` for no change.
     /// Call after executing everything possible: if `may_execute` is still true, the input is at
     /// most a partial frame, whose remainder must be received.
-    pub(crate) fn pause_change(&mut self, may_execute: bool) -> Option<bool> {
+    pub(crate) fn pause_change(&mut self, may_execute: bool, slack_bytes: usize) -> Option<bool> {
         let change = if self.paused {
-            (may_execute || !self.has_input_for(INPUT_SLACK_BYTES / 2)).then_some(false)
+            (may_execute || !self.has_input_for(slack_bytes / 2)).then_some(false)
         } else {
-            (!may_execute && self.has_input_for(INPUT_SLACK_BYTES)).then_some(true)
+            (!may_execute && self.has_input_for(slack_bytes)).then_some(true)
         };
         self.paused = change.unwrap_or(self.paused);
         change
@@ -685,14 +685,14 @@ mod tests {
         let mut conn = conn(ConnPhase::Open);
         let may = |conn: &ClientConn| conn.may_execute(&ShardLimits::default(), OUTPUT_BYTES_MAX);
         conn.input.add(&vec![0; INPUT_SLACK_BYTES]);
-        assert_eq!(conn.pause_change(may(&conn)), None);
+        assert_eq!(conn.pause_change(may(&conn), INPUT_SLACK_BYTES), None);
         conn.output.frames = vec![0; OUTPUT_BYTES_MAX];
         conn.take_output();
-        assert_eq!(conn.pause_change(may(&conn)), Some(true));
-        assert_eq!(conn.pause_change(may(&conn)), None);
+        assert_eq!(conn.pause_change(may(&conn), INPUT_SLACK_BYTES), Some(true));
+        assert_eq!(conn.pause_change(may(&conn), INPUT_SLACK_BYTES), None);
         conn.output.on_sent(0);
         assert_eq!(
-            conn.pause_change(may(&conn)),
+            conn.pause_change(may(&conn), INPUT_SLACK_BYTES),
             Some(false),
             "the rest of a partial frame must be received"
         );

@@ -10,7 +10,7 @@ use crate::cost::{self, may_take};
 use crate::shard::connection::conn::{ClientConn, SubmittedRequest};
 use crate::shard::connection::connection_table::ConnectionTable;
 use crate::shard::write::credit::{CreditAccount, CreditPool};
-use falconer_wire::limits::{ORDERED_WORK_MAX, SMALL_SHARE, TURN_WORK_MAX};
+use falconer_wire::limits::{SMALL_SHARE, TURN_WORK_MAX};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -53,6 +53,8 @@ pub(crate) struct Scheduler {
     /// cost.
     orphaned: VecDeque<(u64, u64)>,
     credit: CreditAccount,
+    /// The waiting connections share a loan in this round.
+    has_collected_loan: bool,
     waiting: VecDeque<ConnId>,
     /// Waiting handshakes that resume a session, and those that create one.
     handshakes: [VecDeque<ConnId>; 2],
@@ -63,11 +65,6 @@ pub(crate) struct Scheduler {
     undercharged: u64,
 }
 
-/// Returns whether a write fits the pipeline budget that every connection is guaranteed.
-fn is_small(conn: &ClientConn, cost: u64) -> bool {
-    conn.schedule.ordered_work() + cost <= SMALL_SHARE
-}
-
 /// Notes that a write finds the pipeline full. Returns whether it has done so for too long, while
 /// its connection had nothing in flight.
 fn is_starved(conn: &mut ClientConn, now_us: u64) -> bool {
@@ -75,9 +72,9 @@ fn is_starved(conn: &mut ClientConn, now_us: u64) -> bool {
 }
 
 impl Scheduler {
-    pub(crate) fn new(pool: Arc<CreditPool>) -> Scheduler {
+    pub(crate) fn new(pool: Arc<CreditPool>, shard: u16) -> Scheduler {
         Scheduler {
-            credit: CreditAccount::new(pool),
+            credit: CreditAccount::new(pool, shard),
             ..Scheduler::default()
         }
     }
@@ -152,12 +149,17 @@ impl Scheduler {
 
     // ---- time in the pipeline
 
+    /// Returns whether a write fits the pipeline budget that every connection is guaranteed.
+    fn is_small(&self, conn: &ClientConn, cost: u64) -> bool {
+        conn.schedule.ordered_work() + cost <= self.credit.budgets().connection
+    }
+
     /// Returns whether the pipeline has capacity for a write of this cost.
     pub(crate) fn may_submit(&mut self, conn: &mut ClientConn, cost: u64, now_us: u64) -> bool {
-        if is_small(conn, cost) {
+        if self.is_small(conn, cost) {
             return true;
         }
-        let has_room = self.pipeline_work < ORDERED_WORK_MAX || is_starved(conn, now_us);
+        let has_room = self.pipeline_work < self.credit.budgets().shard || is_starved(conn, now_us);
         let may_submit = has_room && self.credit.covers(cost, now_us);
         if !may_submit {
             conn.schedule.on_held_back(now_us);
@@ -168,7 +170,7 @@ impl Scheduler {
     /// Like `may_submit`, but also spends the credit.
     pub(crate) fn try_spend(&mut self, conn: &mut ClientConn, cost: u64, now_us: u64) -> bool {
         let is_admitted = self.may_submit(conn, cost, now_us);
-        if is_admitted && !is_small(conn, cost) {
+        if is_admitted && !self.is_small(conn, cost) {
             self.credit.spend(cost);
         }
         is_admitted
@@ -257,10 +259,10 @@ impl Scheduler {
             .find_map(|is_new| self.handshakes[usize::from(is_new)].pop_front())
     }
 
-    /// Claims credit for the waiting connections and starts their round. Returns how many to retry
+    /// Collects credit for the waiting connections and starts their round. Returns how many to retry
     /// before [`Scheduler::end_resuming`].
     pub(crate) fn begin_resuming(&mut self) -> usize {
-        self.credit.claim();
+        self.has_collected_loan = self.credit.collect_loan();
         if self.has_waiting() {
             self.begin_round();
         }
@@ -277,7 +279,21 @@ impl Scheduler {
     }
 
     pub(crate) fn end_resuming(&mut self) {
+        // A connection that pipelines its writes would otherwise take every loan, because it stays
+        // first.
+        if self.has_collected_loan && self.has_waiting() {
+            self.waiting.rotate_left(1);
+        }
         self.credit.return_unused();
+    }
+
+    pub(crate) fn has_loan(&self) -> bool {
+        self.credit.has_loan()
+    }
+
+    /// Returns another shard to which this one has passed credit.
+    pub(crate) fn next_to_wake(&mut self) -> Option<u16> {
+        self.credit.next_to_wake()
     }
 
     pub(crate) fn has_waiting(&self) -> bool {
@@ -297,9 +313,8 @@ impl Scheduler {
     /// Returns the time in ms at which the shard must next wake up for a delayed connection or for
     /// credit.
     pub(crate) fn wake_ms(&self, now_ms: u64) -> Option<u64> {
-        // Other shards may be waiting for this shard's credit.
-        let blocks_others =
-            self.credit.has_ticket() || (self.credit.in_flight() > 0 && !self.orphaned.is_empty());
+        // No commit returns the credit of a closed connection, and other shards may wait for it.
+        let blocks_others = self.credit.in_flight() > 0 && !self.orphaned.is_empty();
         if blocks_others {
             Some(now_ms + 1)
         } else {
@@ -332,6 +347,7 @@ impl Scheduler {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use falconer_wire::limits::ORDERED_WORK_MAX;
 
     #[test]
     fn small_writes_of_many_connections_do_not_starve_a_larger_one() {

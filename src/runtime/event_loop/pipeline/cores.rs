@@ -3,12 +3,13 @@
 //! Cores that have something to send to a client are woken at once; the others catch up later.
 
 use super::PipelineDriver;
+use crate::channel::commit_ring::CommitProducer;
 use crate::channel::mesh::{Broadcast, SlotProducer};
 use crate::control::{CoreHandle, Uptime};
 use crate::ring::IoRing;
 use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::message::FromSequencer;
-use falconer_core::handoff::wake::BatchProbes;
+use falconer_core::handoff::wake::{CommitReaders, SleepingShard, shards_to_wake};
 use falconer_core::pipeline::ShardMessage;
 use falconer_wire::limits::COMMIT_RING_SLOTS;
 use std::sync::Arc;
@@ -50,6 +51,40 @@ impl ResponseLanes {
         self.is_listed[core] = false;
         self.rings[core].publish();
         Some(core)
+    }
+}
+
+/// The cores, after a batch has been published.
+struct CoreReaders<'a> {
+    commits: &'a CommitProducer<CommittedBatch>,
+    cores: &'a [CoreHandle],
+    published: Broadcast,
+}
+
+impl CommitReaders for CoreReaders<'_> {
+    fn ring_slots(&self) -> u64 {
+        COMMIT_RING_SLOTS as u64
+    }
+
+    fn unapplied_max(&self) -> u64 {
+        self.commits.held()
+    }
+
+    fn unapplied(&self, shard: usize) -> u64 {
+        self.commits.behind(shard)
+    }
+
+    fn sleeping(&self, shard: usize) -> Option<SleepingShard<'_>> {
+        let core = &self.cores[shard];
+        // The sleep flag comes first: a core that is awake may still set a watch, but then also
+        // finds this batch.
+        if !core.sleep.is_announced(&self.published) {
+            return None;
+        }
+        Some(SleepingShard {
+            awaits_any_commit: core.awaits_any_commit.load(Ordering::Relaxed),
+            watches: core.watches.get()?,
+        })
     }
 }
 
@@ -108,30 +143,18 @@ impl PipelineDriver {
             .filter(|(core, _)| *core != self.server.pipeline)
     }
 
-    /// Wakes the cores that owe a client a response or an event, or lag by more than half the ring.
     fn wake_concerned(&self, ring: &mut IoRing, committed: &CommittedBatch) {
-        if committed.batch().is_none() || self.server.cores.len() == 1 {
+        if self.server.cores.len() == 1 {
             return;
         }
-        let mut probes = BatchProbes::new(committed);
-        let published = Broadcast::published();
-        let half_ring = COMMIT_RING_SLOTS as u64 / 2;
-        let is_ring_filling = self.commits.held() > half_ring;
-        for (index, core) in self.others() {
-            let owes_response = committed.audience().may_be_from(index);
-            let is_late = is_ring_filling && self.commits.behind(index) > half_ring;
-            let mut is_waiting = || {
-                core.awaits_any_commit.load(Ordering::Relaxed)
-                    || core
-                        .watches
-                        .get()
-                        .is_some_and(|filter| probes.may_fire(filter))
-            };
-            // The sleep flag comes first: a core that is awake may still set a watch, but then also
-            // finds this batch.
-            if owes_response || is_late || (core.sleep.is_announced(&published) && is_waiting()) {
-                core.wake(ring);
-            }
+        let readers = CoreReaders {
+            commits: &self.commits,
+            cores: &self.server.cores,
+            published: Broadcast::published(),
+        };
+        let others = self.others().map(|(index, _)| index);
+        for index in shards_to_wake(committed, &readers, others) {
+            self.server.cores[index].wake(ring);
         }
     }
 

@@ -44,10 +44,6 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use write_timer::WriteTimer;
 
-/// Retry interval while a ring is full.
-const RETRY_MS: u64 = 1;
-/// Interval at which the pipeline runs while a deadline waits for a completion.
-const OVERDUE_MS: u64 = 5;
 /// While the apply stage runs, the sequencer is the busiest thread, and leaves the submission of
 /// log writes from this size to a worker.
 const WORKER_WRITE_BYTES_MIN: usize = 16 << 10;
@@ -215,7 +211,7 @@ impl PipelineDriver {
         if self.has_work(now) {
             let now = now.with_wall_clock();
             self.run_pipeline(ring, now);
-            self.due_ms = self.pipeline.deadline_ms(now, OVERDUE_MS);
+            self.due_ms = self.pipeline.wake_ms(now);
         }
         self.wake_lagging(ring, now);
     }
@@ -556,9 +552,6 @@ impl PipelineDriver {
 
     /// Returns how long this core may sleep, in ms.
     pub(crate) fn idle_ms(&self, now: Uptime) -> u64 {
-        if self.pipeline.has_more() {
-            return RETRY_MS;
-        }
         let links_ms = self
             .peers
             .as_ref()

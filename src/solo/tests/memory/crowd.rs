@@ -187,6 +187,8 @@ impl Crowd {
                     assert!(is_short, "a connection was closed while memory was free");
                     self.clients[client_of(conn)].close(shard);
                 }
+                // Every shard runs in every step.
+                ShardAction::WakeShard(_) => {}
                 action => panic!("no client asks for {action:?}"),
             }
         }
