@@ -310,9 +310,10 @@ extern "C" fn economize_addresses() {
     }
 }
 
-// SAFETY: the loader calls the function before `main`, and so before the first allocation. It needs
-// nothing of Rust's runtime.
-#[unsafe(link_section = ".init_array")]
+// The number puts it before the functions without one, which may allocate: the first allocation
+// reserves an arena.
+// SAFETY: the loader calls the function before `main`. It needs nothing of Rust's runtime.
+#[unsafe(link_section = ".init_array.00200")]
 #[used]
 static ECONOMIZE_ADDRESSES: extern "C" fn() = economize_addresses;
 

@@ -185,6 +185,15 @@ def test_limited_address_space(make_server, limit):
         assert client.get(f"/n{count - 1}")[0] == VALUE
 
 
+@pytest.mark.parametrize("limit_mib", [1100, 1200])
+def test_the_allocator_does_not_reserve_a_limited_address_space(make_server, limit_mib):
+    """Its default arena of 1 GiB just fits within these limits, and would leave nothing for the tree."""
+    server = make_server(SETTINGS, prefix=["prlimit", f"--as={limit_mib * MIB}"]).start()
+    with session(server) as client:
+        for number in range(40):
+            client.create(f"/{number}", bytes(500_000))
+
+
 def test_sixteen_shards_run_on_io_uring_with_8_mib_of_locked_memory(make_server):
     prefix = prerequisites.locked_memory_limit(8 * MIB)
     server = make_server(SETTINGS, flags=["--shards", "16", "--runtime", "uring"], prefix=prefix).start()
