@@ -6,8 +6,8 @@
 //! each buffer itself out of a shared budget:
 //!
 //! * A window follows the input per round trip, as with autotuning, so a long link stays full.
-//! * One socket takes at most half of what the others leave, so a later one can grow too.
-//! * While the budget is tight, a socket that no longer needs its window returns to the initial one.
+//! * One socket takes only a part of what the others leave, so a later one can grow too.
+//! * A buffer shrinks only if memory runs out, because that drops what its window still allows.
 //! * Once many sockets have the kernel's initial buffer, further ones start with a small one.
 
 use crate::os::{memory, sys};
@@ -29,6 +29,11 @@ const CHECK_BYTES_MIN: u64 = 16 << 10;
 /// On a short link, the window must also last for an iteration of the event loop.
 const ROUND_TRIP_MIN: Duration = Duration::from_millis(2);
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+
+/// A socket takes at most this fraction of the budget that the others leave.
+const LONG_LINK_DIVISOR: u64 = 2;
+/// A short link is fast even with a small window, so it takes less, and of half the budget only.
+const SHORT_LINK_DIVISOR: u64 = 16;
 
 /// The initial buffer of a socket in a crowd. Its window is about what TCP sends in its first round
 /// trip.
@@ -91,6 +96,16 @@ impl ReceiveBudget {
         (free_bytes / 3).max(self.memory_bytes / 64)
     }
 
+    /// Returns by how much a socket's buffer may have grown, if it has `own_bytes` of the budget.
+    fn share_bytes(&self, own_bytes: u64, round_trip: Duration) -> u64 {
+        let others_bytes = self.granted_bytes() - own_bytes;
+        if round_trip > ROUND_TRIP_MIN {
+            self.total_bytes().saturating_sub(others_bytes) / LONG_LINK_DIVISOR
+        } else {
+            (self.total_bytes() / 2).saturating_sub(others_bytes) / SHORT_LINK_DIVISOR
+        }
+    }
+
     fn granted_bytes(&self) -> u64 {
         self.granted_bytes.load(Relaxed)
     }
@@ -106,8 +121,6 @@ pub(crate) struct ReceiveWindow {
     window_bytes: u64,
     unchecked_bytes: u64,
     rate: InputRate,
-    /// The largest window that the input has called for since the last review.
-    needed_bytes: u64,
 }
 
 impl ReceiveWindow {
@@ -125,7 +138,6 @@ impl ReceiveWindow {
             window_bytes: initial_buffer_bytes / BUFFER_FACTOR,
             unchecked_bytes: 0,
             rate: InputRate::new(Instant::now()),
-            needed_bytes: 0,
         })
     }
 
@@ -140,10 +152,8 @@ impl ReceiveWindow {
         let round_trip = sys::shortest_round_trip(socket).clamp(ROUND_TRIP_MIN, ROUND_TRIP_MAX);
         let bytes = std::mem::take(&mut self.unchecked_bytes);
         let needed_bytes = GROWTH_FACTOR * self.rate.add(bytes, round_trip, Instant::now());
-        self.needed_bytes = self.needed_bytes.max(needed_bytes);
 
-        let others_bytes = self.budget.granted_bytes() - self.granted_bytes;
-        let share_bytes = self.budget.total_bytes().saturating_sub(others_bytes) / 2;
+        let share_bytes = self.budget.share_bytes(self.granted_bytes, round_trip);
         let allowed_bytes = (self.initial_buffer_bytes + share_bytes) / BUFFER_FACTOR;
         let window_bytes = needed_bytes.min(allowed_bytes);
 
@@ -159,21 +169,13 @@ impl ReceiveWindow {
         true
     }
 
-    /// Returns to the initial window if others need the memory. Call every second for a window that
+    /// Returns to the initial window if memory is running out. Call every second for a window that
     /// has grown. Returns whether it has kept its size.
     ///
-    /// The client may still send what the larger window allowed. The kernel drops what exceeds the
-    /// buffer, and TCP sends it again, so a busy socket shrinks only if memory is running out.
-    pub(crate) fn review(&mut self, socket: &OwnedFd, is_paused: bool) -> bool {
-        let needed_bytes = std::mem::take(&mut self.needed_bytes);
-        let is_unused = !is_paused && needed_bytes < self.window_bytes / 4;
-        let total_bytes = self.budget.total_bytes();
-        let granted_bytes_max = if is_unused {
-            total_bytes / 2
-        } else {
-            total_bytes * 2
-        };
-        if self.budget.granted_bytes() <= granted_bytes_max {
+    /// The client may still send what the larger window allowed, however long it has been idle. The
+    /// kernel drops what exceeds the buffer, and TCP waits at least 200 ms before it sends it again.
+    pub(crate) fn review(&mut self, socket: &OwnedFd) -> bool {
+        if self.budget.granted_bytes() <= 2 * self.budget.total_bytes() {
             return true;
         }
 

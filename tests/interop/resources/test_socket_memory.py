@@ -97,6 +97,28 @@ def test_sockets_start_small_only_in_a_crowd(memory_limit, make_server):
         assert max(size for _, size in socket_memory(server)) == max(sizes) > min(sizes)
 
 
+def dropped_packets():
+    """Returns how many packets have found their receive buffer full in this network namespace."""
+    with open("/proc/thread-self/net/netstat") as lines:
+        names, values = (line.split() for line in lines if line.startswith("TcpExt:"))
+    return int(values[names.index("TCPRcvQDrop")])
+
+
+@RESOURCES
+@pytest.mark.needs("root")
+@isolated
+def test_a_large_write_after_a_pause_loses_no_packet(make_server):
+    server = make_server({**SETTINGS, "limits.memory_bytes_max": 512 * MIB}).start()
+    with kazoo_clients(server.hosts, 120) as clients:
+        before = dropped_packets()
+        for _ in range(3):
+            for client in clients:
+                client.set("/", bytes(500_000))
+            # The server reviews its windows every second.
+            time.sleep(2.5)
+        assert dropped_packets() == before
+
+
 class LongLink:
     """A TUN device that reflects packets after a delay. A connection to `FAR` reaches this host, and comes from `FAR`."""
 
@@ -140,7 +162,7 @@ def test_a_long_link_gets_its_window_after_a_crowd_has_gone_idle(memory_limit, m
     server = make_server(LIMITED, prefix=memory_limit(256)).start()
     with kazoo_clients(server.hosts, 70) as crowd, kazoo_clients(f"{link.FAR}:{server.port}", 1) as far:
         pipeline(crowd, 20)
-        wire.eventually(lambda: sum(size for _, size in socket_memory(server)) < 40 * MIB)
+        assert sum(size for _, size in socket_memory(server)) < 40 * MIB
         pipeline(far, 200)
     # In such a crowd, the initial buffer is 16 KiB.
     assert link.peak_bytes > MIB
