@@ -10,7 +10,7 @@ use procfs::FromRead;
 use procfs::process::StatM;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{LazyLock, mpsc};
+use std::sync::{LazyLock, OnceLock, mpsc};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -33,6 +33,8 @@ static CGROUP_BYTES: LazyLock<Option<u64>> =
 static SOCKETS: LazyLock<Option<cgroup::SocketMemory>> =
     LazyLock::new(|| CGROUP_BYTES.and_then(|_| cgroup::SocketMemory::find()));
 static SOCKET_BUFFER_BYTES: AtomicU64 = AtomicU64::new(0);
+/// Measures them whenever it is unparked.
+static SOCKET_THREAD: OnceLock<thread::Thread> = OnceLock::new();
 
 /// The memory thread's last measurements.
 static CEILING_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
@@ -44,6 +46,10 @@ pub(crate) fn release_regularly(memory_bytes_max: u64) -> io::Result<()> {
     allocator::configure();
     if total_bytes().min(memory_bytes_max) <= EAGER_RELEASE_BYTES_MAX {
         allocator::release_memory_eagerly();
+    }
+
+    if are_sockets_charged() {
+        start_socket_thread()?;
     }
 
     let available = AvailableMemory::find();
@@ -60,6 +66,22 @@ pub(crate) fn release_regularly(memory_bytes_max: u64) -> io::Result<()> {
         .name("memory".into())
         .spawn(release)
         .map(drop)
+}
+
+/// Starts the thread that reads the cgroup's statistics for the shards. That can take milliseconds,
+/// and the memory thread may be busy for longer.
+fn start_socket_thread() -> io::Result<()> {
+    let measure = || {
+        loop {
+            thread::park();
+            measure_socket_buffers();
+        }
+    };
+    let handle = thread::Builder::new()
+        .name("sockets".into())
+        .spawn(measure)?;
+    SOCKET_THREAD.get_or_init(|| handle.thread().clone());
+    Ok(())
 }
 
 /// Allows transparent huge pages until [`stop_using_huge_pages`]. No client waits while a large
@@ -157,15 +179,16 @@ impl MemoryMeter for ProcessMeter {
 /// Returns the memory for which the kernel would kill the process: anonymous memory, and the socket
 /// buffers that count towards its cgroup's limit.
 fn charged_bytes() -> u64 {
-    let anonymous = anonymous_bytes();
-    let estimate = anonymous + SOCKET_BUFFER_BYTES.load(Relaxed);
+    let bytes = anonymous_bytes() + SOCKET_BUFFER_BYTES.load(Relaxed);
 
-    // A cgroup's statistics can be slow to read. Far from the limit, the memory thread's last
-    // measurement is enough.
-    if CGROUP_BYTES.is_none_or(|limit| estimate < limit / 2) {
-        return estimate;
+    // Far from the limit, the memory thread's last measurement is enough. Near it, the next call
+    // gets a fresh one.
+    if let Some(thread) = SOCKET_THREAD.get()
+        && CGROUP_BYTES.is_some_and(|limit| bytes >= limit / 2)
+    {
+        thread.unpark();
     }
-    anonymous + measure_socket_buffers()
+    bytes
 }
 
 fn measure_ceiling(available: &AvailableMemory) {
