@@ -27,7 +27,7 @@ use falconer_wire::txn::{Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
 use falconer_zab::message::{Decode, Encode, SyncMode, ZabMessage, frame_len};
 use falconer_zab::quorum::Ensemble;
-use falconer_zab::{RoleStatus, ZabConfig, ZabEffect, ZabStartState};
+use falconer_zab::{RoleStatus, ZabCompletion, ZabConfig, ZabEffect, ZabStartState};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -67,7 +67,7 @@ impl Default for Member {
             zab: ZabConfig::new(ME, ensemble),
             ..SequencerConfig::alone(ME, 1)
         };
-        let replica = ShardConfig {
+        let shard_config = ShardConfig {
             server: ME,
             alone: false,
             ..ShardConfig::default()
@@ -76,7 +76,7 @@ impl Default for Member {
         let shared = ShardShared::default();
         let lease = shared.lease.clone();
         let mut member = Member {
-            shard: Shard::new(replica, state.publish(), shared),
+            shard: Shard::new(shard_config, state.publish(), shared),
             state,
             sequencer: Sequencer::new(config, ZabStartState::fresh(CLUSTER), lease, 0),
             client: None,
@@ -226,7 +226,7 @@ impl Member {
                 }
                 16.. => {
                     if let (RoleStatus::Following { leader, .. }, Some(last)) =
-                        (self.sequencer.role_status(), self.log.last())
+                        (self.sequencer.zab().role_status(), self.log.last())
                     {
                         let frame =
                             faulty_peer::invent_history(&self.known, last.position(), &mut |n| {
@@ -248,7 +248,7 @@ impl Member {
     /// progressed.
     pub fn role_status(&self) -> (RoleStatus, bool) {
         (
-            self.sequencer.role_status(),
+            self.sequencer.zab().role_status(),
             self.published.zxid > Zxid::ZERO,
         )
     }
@@ -319,7 +319,8 @@ impl Member {
     /// Completes all pending disk writes.
     fn complete_disk_writes(&mut self) {
         while let Some(promise) = self.promises.pop_front() {
-            self.sequencer.promised(promise, self.now_ms);
+            self.sequencer
+                .complete(ZabCompletion::Promised(promise), self.now_ms);
             self.turn();
         }
         while let Some(position) = self.writing.pop_front() {
@@ -453,7 +454,7 @@ impl Member {
                     ME,
                 )));
             }
-            SequencerEffect::Down { message, .. } => self.shard.on_sequencer_message(message),
+            SequencerEffect::ToShard { message, .. } => self.shard.on_sequencer_message(message),
             SequencerEffect::Members(_) => {}
             SequencerEffect::Replication(effect) => self.replicate(effect),
         }
@@ -491,14 +492,19 @@ impl Member {
                 self.log.retain(|batch| batch.position().zxid <= to.zxid);
                 self.writing.clear();
             }
-            ZabEffect::Feed { after, token } => {
+            ZabEffect::ReadBatches { after, token } => {
                 let batches = self
                     .log
                     .iter()
                     .filter(|batch| batch.position().zxid > after.zxid)
                     .map(|batch| copy(batch));
-                self.sequencer
-                    .on_batches_read(token, Some(batches.collect()), now_ms);
+                self.sequencer.complete(
+                    ZabCompletion::BatchesRead {
+                        token,
+                        batches: Some(batches.collect()),
+                    },
+                    now_ms,
+                );
             }
             ZabEffect::ReadSnapshot {
                 peer,
@@ -506,8 +512,15 @@ impl Member {
                 offset,
             } => {
                 let bytes = vec![1; 300.min(pointer.bytes - offset) as usize];
-                self.sequencer
-                    .snapshot_read(peer, pointer, offset, Some(&bytes), now_ms);
+                self.sequencer.complete(
+                    ZabCompletion::SnapshotRead {
+                        peer,
+                        pointer,
+                        offset,
+                        bytes: Some(bytes),
+                    },
+                    now_ms,
+                );
             }
             // A completed snapshot always fails verification.
             ZabEffect::WriteSnapshot {
@@ -517,15 +530,23 @@ impl Member {
                 last,
             } => {
                 let end = (!last).then_some(offset + bytes.len() as u64);
-                self.sequencer.snapshot_wrote(pointer, end, now_ms);
+                let completion = match end {
+                    Some(end) => ZabCompletion::SnapshotWritten { pointer, end },
+                    None => ZabCompletion::SnapshotFailed,
+                };
+                self.sequencer.complete(completion, now_ms);
             }
-            // A real server would restart with an empty directory after `SetAside`.
-            ZabEffect::SetAside | ZabEffect::Remember(_) => {}
-            ZabEffect::Find { peer, missing } => self.sequencer.found(peer, missing, None, now_ms),
-            ZabEffect::Fill { .. } => unreachable!("the log is never corrupt"),
-            ZabEffect::Commit(_) | ZabEffect::Change(_) => {
-                unreachable!("the sequencer handles these effects")
-            }
+            // A real server would restart with an empty directory after `Quarantine`.
+            ZabEffect::Quarantine | ZabEffect::StoreWatermarks(_) => {}
+            ZabEffect::FindRepairBatch { peer, missing } => self.sequencer.complete(
+                ZabCompletion::RepairBatchFound {
+                    peer,
+                    missing,
+                    batch: None,
+                },
+                now_ms,
+            ),
+            ZabEffect::WriteRepairBatches { .. } => unreachable!("the log is never corrupt"),
         }
     }
 

@@ -15,7 +15,7 @@ use super::voting::identity::DiskIdentity;
 use super::voting::restart::RestartGuard;
 use super::voting::voters::{VersionedMembership, VoterConfig};
 use super::voting::watermarks::AckWatermarks;
-use super::{HistoryConflict, ZabConfig, ZabEffect, ZabStartState};
+use super::{HistoryConflict, ZabConfig, ZabEffect, ZabEvent, ZabStartState};
 use falconer_log::EpochPromise;
 use falconer_log::snapshot::SnapshotPointer;
 use falconer_wire::batch::LogPosition;
@@ -81,7 +81,7 @@ impl ZabContext {
             since: config.ensemble_since,
             ensemble: config.ensemble.clone(),
         });
-        let mut watermarks = AckWatermarks::new(&start.seen, now_ms + config.remember_every_ms);
+        let mut watermarks = AckWatermarks::new(&start.seen, now_ms + config.persist_watermarks_ms);
         watermarks.forget_standalone(config.server, disk.id());
         for batch in &start.pending {
             voters.on_append(batch);
@@ -215,18 +215,14 @@ impl ZabContext {
     pub(super) fn complete_promise(&mut self, promise: EpochPromise) -> EpochPromise {
         self.timeouts
             .on_disk_write(self.now_ms.saturating_sub(self.promising_since_ms));
-        let before = self.disk.complete_promise(promise);
-        if promise.version > before.version {
-            self.disconnect_outdated_peers();
-        }
-        before
+        self.disk.complete_promise(promise)
     }
 
     /// Starts a log read and returns its token, which is unique across epochs so that stale reads
     /// are ignored.
     pub(super) fn read_log_after(&mut self, after: LogPosition) -> u64 {
         self.last_read_token += 1;
-        self.outbox.push(ZabEffect::Feed {
+        self.outbox.push(ZabEffect::ReadBatches {
             after,
             token: self.last_read_token,
         });
@@ -237,7 +233,7 @@ impl ZabContext {
     pub(super) fn publish(&mut self, leads: bool) {
         self.commit_admissions(leads);
         while let Some(batch) = self.log.publish() {
-            self.outbox.push(ZabEffect::Commit(batch));
+            self.outbox.notify(ZabEvent::Commit(batch));
         }
     }
 

@@ -15,14 +15,13 @@ pub enum SequencerEffect {
     /// A committed batch for all shards to apply. Responses that precede it have already been
     /// emitted.
     Publish(Arc<Batch>),
-    Down {
+    ToShard {
         shard: u16,
         message: FromSequencer,
     },
     /// The new membership. The host keeps connections to these servers.
     Members(Members),
-    /// A log or network effect of the replication layer. Never a commit or a role change, which the
-    /// sequencer handles itself.
+    /// I/O for the replication layer.
     Replication(ZabEffect),
 }
 
@@ -69,7 +68,7 @@ impl Outbox {
     }
 
     pub(super) fn send_to_shard(&mut self, shard: u16, message: FromSequencer) {
-        self.push(SequencerEffect::Down { shard, message });
+        self.push(SequencerEffect::ToShard { shard, message });
     }
 
     pub(super) fn send_to_shards(&mut self, message: FromSequencer) {
@@ -90,7 +89,7 @@ impl Outbox {
     ) {
         self.send_to_shard(
             shard,
-            FromSequencer::Answer {
+            FromSequencer::Response {
                 conn: ConnId(conn),
                 sequence,
                 after,

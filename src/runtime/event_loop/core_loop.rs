@@ -182,8 +182,7 @@ impl CoreLoop {
                 (CoreMessage::Report { to, word }, pipeline) => {
                     let mut report = self.shard.report(word, now);
                     if let Some(pipeline) = pipeline {
-                        report.replication = pipeline.replication(now);
-                        pipeline.report_times(&mut report);
+                        pipeline.add_to_report(&mut report, now);
                         if word == *b"dump" {
                             report.lists.session_expiries = pipeline.session_expiries(now);
                         }
@@ -202,8 +201,7 @@ impl CoreLoop {
             .pipeline
             .as_ref()
             .map_or(u64::MAX, |pipeline| pipeline.idle_ms(now));
-        let idle =
-            Duration::from_millis(self.shard.idle_ms(now).min(pipeline_ms).min(SLEEP_MS_MAX));
+        let idle = Duration::from_millis(self.shard.idle_ms().min(pipeline_ms).min(SLEEP_MS_MAX));
         let idle = self
             .pipeline
             .as_ref()

@@ -39,10 +39,11 @@ impl World {
         if server > 0 {
             return Some(server);
         }
-        let epoch = |m: &SimMachine| match m.process.as_ref()?.pipeline.sequencer().role_status() {
-            RoleStatus::Leading { epoch, .. } => Some(epoch),
-            _ => None,
-        };
+        let epoch =
+            |m: &SimMachine| match m.process.as_ref()?.pipeline.sequencer().zab().role_status() {
+                RoleStatus::Leading { epoch, .. } => Some(epoch),
+                _ => None,
+            };
         self.machines
             .iter()
             .filter_map(|(server, m)| Some((epoch(m)?, *server)))
@@ -62,7 +63,7 @@ impl World {
                 Some("stop")
             }
             Fault::Upgrade { server, down_ms } => {
-                self.machine(server).reads = self.plan.newest_version();
+                self.machine(server).configured_format = self.plan.newest_version();
                 self.stop(server, down_ms * 1000);
                 Some("upgrade")
             }
@@ -705,7 +706,7 @@ impl World {
         };
         let settings = ProcessSettings {
             server,
-            version: self.machines[&server].reads,
+            version: self.machines[&server].configured_format,
             members: if self.machines[&server].has_stale_config {
                 Some(own_line())
             } else {
@@ -729,9 +730,11 @@ impl World {
             priority: self
                 .plan
                 .priority(server)
-                .filter(|_| self.machines[&server].reads == self.plan.newest_version()),
+                .filter(|_| self.machines[&server].configured_format == self.plan.newest_version()),
             relays: self.plan.relays,
             tight: self.plan.tight,
+            sleeps: self.plan.sleeps,
+            small_budgets: self.plan.small_budgets,
             small_writes: self.plan.small_writes,
             offloads: self.plan.offloads,
             tunes: self.plan.tunes,
@@ -744,7 +747,8 @@ impl World {
                     matches!(fault, Fault::RollBack { .. } | Fault::RestoreVolumes { .. })
                 }),
             rollback_protection: self.plan.rollback_protection,
-            scrubs: self.plan.scrubs && self.machines[&server].reads == self.plan.newest_version(),
+            scrubs: self.plan.scrubs
+                && self.machines[&server].configured_format == self.plan.newest_version(),
             edits_list: self.plan.edited_list().is_some(),
             seed: self.plan.seed ^ u64::from(server) << 32,
         };
@@ -803,7 +807,7 @@ impl World {
             Err(error) => panic!("B2: server {server} does not start: {error}"),
         };
         if let Some(preload) = preload {
-            preload.assert_becomes(process.shards[0].replica.state(), &machine.disk, &found);
+            preload.assert_becomes(process.shards[0].shard.state(), &machine.disk, &found);
         }
         machine.run = found.run();
         machine.next_incarnation += 1;
@@ -825,7 +829,7 @@ impl World {
         }
         self.invariants.has_disk(server, found.superblock.disk_id);
         for shard in process.shards.iter().filter(|_| is_current) {
-            self.agree(server, shard.replica.state());
+            self.agree(server, shard.shard.state());
         }
         for shard in 0..process.shards.len() {
             self.wake_shard(&mut process, server, shard, 10);
@@ -870,7 +874,7 @@ impl World {
                 self.after(1000, SimEvent::Restart { server });
             }
             let newest = self.plan.newest_version();
-            if std::mem::replace(&mut self.machine(server).reads, newest) < newest {
+            if std::mem::replace(&mut self.machine(server).configured_format, newest) < newest {
                 self.crash(server, false, 1000);
             }
         }

@@ -56,6 +56,7 @@ mod shortage;
 mod slowness;
 #[cfg(test)]
 mod tests;
+mod turns;
 
 const SEGMENT_BYTES: u64 = 64 << 10;
 /// Upper bound on the size of a simulated client's request.
@@ -217,7 +218,7 @@ pub struct World {
     /// No fault is active, so sessions must survive and the leader must not change.
     quiet: bool,
     digests: BTreeMap<Zxid, u128>,
-    /// The newest protocol version that any leader has used.
+    /// The newest data format that any leader has used.
     version_led: u16,
     /// Checksums of the counts in Keeper's `cversion`, by zxid.
     child_sets: BTreeMap<Zxid, u64>,
@@ -307,7 +308,7 @@ impl World {
         for server in 1..=world.plan.servers() {
             let disk = SimDisk::new(world.plan.seed ^ u64::from(server) << 40);
             let machine = SimMachine::new(disk, world.plan.drift_ppm, &mut world.rng);
-            let reads = if world.plan.upgrades {
+            let configured_format = if world.plan.upgrades {
                 data_format::FIRST
             } else {
                 world.plan.newest_version()
@@ -315,7 +316,7 @@ impl World {
             world.machines.insert(
                 server,
                 SimMachine {
-                    reads,
+                    configured_format,
                     list: first.has(2).then_some(first),
                     is_off: !first.has(server),
                     ..machine
@@ -529,6 +530,7 @@ impl World {
 
         f(self, &mut process);
         process.carry_out();
+        self.deliver_wake_ups(&mut process, server);
         // While its disk is slow, the views stay pinned, as they would by slow backups.
         let has_memory_limit =
             self.plan.limited_server == Some(server) || self.plan.tree_room_bytes.is_some();
@@ -541,15 +543,15 @@ impl World {
         self.check_lease_closes(server, &mut process);
         self.report_durable_state(server, &mut process);
         let outs = std::mem::take(&mut process.outs);
-        let leads = match process.pipeline.sequencer().role_status() {
+        let leads = match process.pipeline.sequencer().zab().role_status() {
             RoleStatus::Leading { epoch, .. } => Some(epoch),
             _ => None,
         };
         if let Some(epoch) = leads {
             self.invariants.leads(server, epoch, |position| {
-                process.pipeline.sequencer().has(position)
+                process.pipeline.sequencer().zab().has(position)
             });
-            self.check_version(server, process.pipeline.journal().superblock().version);
+            self.check_data_format(server, &process);
             self.claim_epoch(server, epoch);
         }
         let zab = process.pipeline.sequencer().zab();
@@ -576,88 +578,32 @@ impl World {
         self.start_io(server);
     }
 
-    fn shard_turn(&mut self, server: u16, incarnation: u64, shard: usize) {
-        let event = SimEvent::ShardTurn {
-            server,
-            incarnation,
-            shard,
-        };
-        self.with_process(server, incarnation, event, |world, process| {
-            if process.shards[shard]
-                .turn_us
-                .take_if(|due| *due <= world.now_us)
-                .is_none()
-            {
-                return;
-            }
-            let now_ms = world.clock_ms(server);
-            let events = process.shard_turn(shard, now_ms, |state| world.agree(server, state));
-            let astray = process.shards[shard].replica.report().answers_astray;
-            assert_eq!(
-                astray, 0,
-                "E2: shard {shard} of server {server} receives unexpected responses"
-            );
-            world.wake_shard(process, server, shard, 50_000);
-            if events {
-                world.wake_pipeline(process, server, 5);
-            }
-        });
-    }
-
-    fn pipeline_turn(&mut self, server: u16, incarnation: u64) {
-        let event = SimEvent::PipelineTurn {
-            server,
-            incarnation,
-        };
-        self.with_process(server, incarnation, event, |world, process| {
-            if process
-                .turn_us
-                .take_if(|due| *due <= world.now_us)
-                .is_none()
-            {
-                return;
-            }
-            let now = world.clock(server);
-            process.pipeline_turn(now, |state| world.agree(server, state));
-            world.check_waits(server, process.pipeline.sequencer());
-            let waits =
-                process.pipeline.next_shard_message().is_some() || process.links.has_pending();
-            let most_ms = if waits { 1 } else { 50 };
-            let next_ms = process
-                .pipeline
-                .deadline_ms(now, most_ms)
-                .clamp(now.ms + 1, now.ms + most_ms);
-            world.wake_pipeline(process, server, (next_ms - now.ms) * 1000);
-            for shard in 0..process.shards.len() {
-                if process.has_pending(shard) {
-                    let delay_us = 3 + world.rng.below(40) as u64;
-                    world.wake_shard(process, server, shard, delay_us);
-                }
-            }
-        });
-    }
-
-    /// Asserts that the ensemble moves only to a version that every member supports (V2). An older
-    /// server added later is rejected until it is upgraded, and so is one that missed the
-    /// bootstrap.
-    fn check_version(&mut self, server: u16, version: u16) {
+    /// Asserts that the ensemble moves to a data format only if its leader has learned that every
+    /// member reads it (V2).
+    fn check_data_format(&mut self, server: u16, process: &SimProcess) {
+        let version = process.pipeline.superblock().version;
         if version <= self.version_led {
             return;
         }
         self.version_led = version;
+        // A new data directory starts with it.
+        if version == data_format::FIRST {
+            return;
+        }
         // A bootstrap waits for no observer, and in a declared ensemble only for a majority.
         let may_be_absent = |member: u16| {
             self.invariants.batches_committed() == 0
                 && (self.plan.founded || member > self.plan.voters)
         };
-        let behind = self
+        let unknown = self
             .invariants
             .ensemble()
             .servers()
-            .find(|member| self.reads(*member) < version && !may_be_absent(*member));
+            .filter(|member| *member != server && !may_be_absent(*member))
+            .find(|member| !process.links.has_met(*member));
         assert!(
-            behind.is_none(),
-            "V2: server {server} leads with version {version}, which server {behind:?} does not read"
+            unknown.is_none(),
+            "V2: server {server} leads with format {version}, but has not met server {unknown:?}"
         );
     }
 
@@ -721,7 +667,7 @@ impl World {
         let waits = sequencer.waits();
         let forwards = waits.forwarded_bytes - waits.longest_bytes <= forwarded_bytes_max;
         let heartbeat_ms = self.plan.election_timeout_ms / 6 + 50;
-        let keeps_up = waits.lag_ms <= sequencer.disk_stall_ms() + heartbeat_ms;
+        let keeps_up = waits.lag_ms <= sequencer.zab().disk_stall_ms() + heartbeat_ms;
         let proposes = waits.proposed_bytes <= proposed_bytes_max + 2 * BATCH_BYTES_POOLED;
         let windows_bytes =
             usize::from(self.plan.servers()) * (forwarded_bytes_max + REQUEST_BYTES_MAX);
@@ -730,36 +676,6 @@ impl World {
             forwards && proposes && parks && keeps_up,
             "L3: queues of server {server} exceed their limits: {waits:?}"
         );
-    }
-
-    /// Schedules a pipeline loop iteration within `delay_us`, unless one is due earlier.
-    fn wake_pipeline(&mut self, process: &mut SimProcess, server: u16, delay_us: u64) {
-        let at_us = self.now_us + delay_us;
-        if process.turn_us.is_none_or(|due| due > at_us) {
-            process.turn_us = Some(at_us);
-            self.at(
-                at_us,
-                SimEvent::PipelineTurn {
-                    server,
-                    incarnation: process.incarnation,
-                },
-            );
-        }
-    }
-
-    fn wake_shard(&mut self, process: &mut SimProcess, server: u16, shard: usize, delay_us: u64) {
-        let at_us = self.now_us + delay_us;
-        if process.shards[shard].turn_us.is_none_or(|due| due > at_us) {
-            process.shards[shard].turn_us = Some(at_us);
-            self.at(
-                at_us,
-                SimEvent::ShardTurn {
-                    server,
-                    incarnation: process.incarnation,
-                    shard,
-                },
-            );
-        }
     }
 }
 

@@ -28,7 +28,7 @@ impl World {
             return;
         };
         let incarnation = process.incarnation;
-        let shard = &mut process.shards[0].replica;
+        let shard = &mut process.shards[0].shard;
         // The previous visitor has stayed connected.
         if let Some((_, conn)) = self
             .visitors
@@ -57,6 +57,7 @@ impl World {
         } else {
             shard.closed(conn);
         }
+        self.on_socket_event(server, 0);
     }
 }
 

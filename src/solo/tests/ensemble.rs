@@ -20,14 +20,14 @@ use falconer_wire::request::AclList;
 use falconer_wire::zxid::Zxid;
 use falconer_zab::message::EncodedPeerMessage;
 use falconer_zab::quorum::Ensemble;
-use falconer_zab::{RoleStatus, ZabConfig, ZabEffect, ZabStartState};
+use falconer_zab::{RoleStatus, ZabCompletion, ZabConfig, ZabEffect, ZabStartState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 struct TestMember {
     sequencer: Sequencer,
     state: TreeState,
-    route: u32,
+    generation: u32,
     answers: Vec<(ConnId, SequencerResponse)>,
 }
 
@@ -90,7 +90,7 @@ impl TestEnsemble {
                 TestMember {
                     sequencer,
                     state: TreeState::new(false),
-                    route: 0,
+                    generation: 0,
                     answers: Vec::new(),
                 },
             )
@@ -116,7 +116,7 @@ impl TestEnsemble {
         for _ in 0..1000 {
             self.now_ms += 10;
             let leads = matches!(
-                self.members[&leader].sequencer.role_status(),
+                self.members[&leader].sequencer.zab().role_status(),
                 RoleStatus::Leading { .. }
             );
             for id in (1..=3).filter(|id| leads || *id == leader) {
@@ -130,7 +130,7 @@ impl TestEnsemble {
                 .all(|(id, member)| *id == self.cut || member.sequencer.serves())
             {
                 return assert!(matches!(
-                    self.members[&leader].sequencer.role_status(),
+                    self.members[&leader].sequencer.zab().role_status(),
                     RoleStatus::Leading { .. }
                 ));
             }
@@ -176,20 +176,20 @@ impl TestEnsemble {
         let TestMember {
             sequencer,
             state,
-            route,
+            generation,
             answers,
         } = self.members.get_mut(&id).unwrap();
         match effect {
             SequencerEffect::Publish(batch) => drop(CommittedBatch::new(state, batch, 1, id)),
-            SequencerEffect::Down {
-                message: FromSequencer::Route { number, .. },
+            SequencerEffect::ToShard {
+                message: FromSequencer::LeaderGeneration { number, .. },
                 ..
-            } => *route = number,
-            SequencerEffect::Down {
-                message: FromSequencer::Answer { conn, what, .. },
+            } => *generation = number,
+            SequencerEffect::ToShard {
+                message: FromSequencer::Response { conn, what, .. },
                 ..
             } => answers.push((conn, what)),
-            SequencerEffect::Down {
+            SequencerEffect::ToShard {
                 message:
                     FromSequencer::Left { .. }
                     | FromSequencer::Quorum { .. }
@@ -197,7 +197,7 @@ impl TestEnsemble {
                 ..
             } => {}
             SequencerEffect::Replication(ZabEffect::Promise(promise)) => {
-                sequencer.promised(promise, self.now_ms)
+                sequencer.complete(ZabCompletion::Promised(promise), self.now_ms)
             }
             SequencerEffect::Replication(ZabEffect::Send { peer, message })
                 if ![id, peer].contains(&self.cut) =>
@@ -216,7 +216,9 @@ impl TestEnsemble {
                     )
                     .expect("a message");
             }
-            SequencerEffect::Replication(ZabEffect::Send { .. } | ZabEffect::Remember(_))
+            SequencerEffect::Replication(
+                ZabEffect::Send { .. } | ZabEffect::StoreWatermarks(_),
+            )
             | SequencerEffect::Members(_) => {}
             SequencerEffect::Replication(_) => {
                 unreachable!("no server lags or has a divergent log")
@@ -236,11 +238,11 @@ impl TestEnsemble {
         let ids = identity.map(encoded);
         let member = self.members.get_mut(&requester.server).unwrap();
         let sequence = requester.requests;
-        let route = member.route;
+        let generation = member.generation;
         let submit = SubmitRequest {
             conn: requester.conn,
             sequence,
-            route,
+            generation,
             opcode: op,
             session,
             local: None,
@@ -448,7 +450,7 @@ fn a_late_request_does_not_recreate_a_session() {
     assert_eq!(
         (
             sessions(&ensemble),
-            ensemble.members[&1].sequencer.local_sessions()
+            ensemble.members[&1].sequencer.status().local_sessions
         ),
         ([1; 3], 0)
     );
@@ -463,7 +465,7 @@ fn a_late_request_does_not_recreate_a_session() {
         let submit = SubmitRequest {
             conn: client.conn,
             sequence: 9,
-            route: 0,
+            generation: 0,
             opcode: late.opcode(),
             session,
             local,
@@ -474,7 +476,7 @@ fn a_late_request_does_not_recreate_a_session() {
             sequencer, state, ..
         } = ensemble.members.get_mut(&3).unwrap();
         let forward = SequencerMessage::Forward {
-            epoch: sequencer.stats().epoch,
+            epoch: sequencer.zab().status().epoch,
             boot: 1,
             shard: 0,
             submit: &submit.record(),
@@ -509,7 +511,7 @@ fn a_transfer_request_deposes_at_most_one_leader() {
     let session = ensemble.create_session(&mut client);
     let leads = |ensemble: &TestEnsemble, id: u16| {
         matches!(
-            ensemble.members[&id].sequencer.role_status(),
+            ensemble.members[&id].sequencer.zab().role_status(),
             RoleStatus::Leading { .. }
         )
     };
@@ -569,13 +571,13 @@ fn a_local_session_moves_during_its_upgrade() {
     let TestMember {
         sequencer,
         state,
-        route,
+        generation,
         ..
     } = ensemble.members.get_mut(&3).unwrap();
     let submit = SubmitRequest {
         conn: old.conn,
         sequence: 1,
-        route: *route,
+        generation: *generation,
         opcode: 0,
         session,
         local: None,
@@ -602,7 +604,7 @@ fn a_local_session_moves_during_its_upgrade() {
     }
     .record();
     let forward = SequencerMessage::Forward {
-        epoch: sequencer.stats().epoch,
+        epoch: sequencer.zab().status().epoch,
         boot: 1,
         shard: 0,
         submit: &attach,
@@ -712,8 +714,9 @@ fn with_hung_log() -> (TestEnsemble, impl FnMut(&mut TestEnsemble)) {
 #[test]
 fn a_follower_whose_log_hangs_applies_commits_but_acknowledges_none() {
     let (mut ensemble, mut write) = with_hung_log();
-    let unacknowledged_txns =
-        |ensemble: &TestEnsemble| ensemble.members[&3].sequencer.stats().learners[0].behind_txns;
+    let unacknowledged_txns = |ensemble: &TestEnsemble| {
+        ensemble.members[&3].sequencer.zab().status().learners[0].behind_txns
+    };
     write(&mut ensemble);
     write(&mut ensemble);
     assert_eq!(ensemble.version(1, "/a"), 2);

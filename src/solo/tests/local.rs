@@ -21,7 +21,7 @@ fn server(upgrading: bool) -> SoloServer {
     });
     // The sequencer is the leader but has not notified the shards.
     for shard in &mut server.shards {
-        shard.on_sequencer_message(FromSequencer::Route {
+        shard.on_sequencer_message(FromSequencer::LeaderGeneration {
             number: 0,
             open: true,
         })
@@ -30,7 +30,7 @@ fn server(upgrading: bool) -> SoloServer {
 }
 
 fn local_sessions(server: &SoloServer) -> usize {
-    server.pipeline.sequencer().local_sessions()
+    server.pipeline.sequencer().status().local_sessions
 }
 
 #[test]

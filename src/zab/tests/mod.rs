@@ -118,7 +118,7 @@ impl ZabTestNet {
                     .get_mut(a)
                     .unwrap()
                     .zab
-                    .peer_up(*b, data_format::DEFAULT, 0)
+                    .peer_up(*b, link_version::CURRENT, 0)
             }
         }
         net
@@ -178,8 +178,24 @@ impl ZabTestNet {
         }
         server.zab.flush(now_ms);
         server.zab.assert_invariants();
-        while let Some(effect) = self.servers.get_mut(&id).unwrap().zab.next_effect() {
-            self.effect(id, effect);
+        while let Some(output) = self.zab(id).next_output() {
+            match output {
+                ZabOutput::Event(event) => self.event(id, event),
+                ZabOutput::Effect(effect) => self.effect(id, effect),
+            }
+        }
+    }
+
+    fn event(&mut self, id: u16, event: ZabEvent) {
+        let server = self.servers.get_mut(&id).unwrap();
+        match event {
+            ZabEvent::Commit(batch) => server.published.push(batch.position().zxid),
+            ZabEvent::RoleChange(change) => {
+                server.changes.push(change);
+                if let RoleChange::Lead { epoch } = change {
+                    self.propose(id, Zxid::begin(epoch));
+                }
+            }
         }
     }
 
@@ -195,11 +211,12 @@ impl ZabTestNet {
             }
             ZabEffect::Send { .. } => {}
             ZabEffect::Promise(promise) => {
-                server.zab.promised_durably(promise, now_ms);
+                server
+                    .zab
+                    .complete(ZabCompletion::Promised(promise), now_ms);
             }
             ZabEffect::Truncate(to) => server.truncated.push(to),
-            ZabEffect::Commit(batch) => server.published.push(batch.position().zxid),
-            ZabEffect::Feed { after, token } => {
+            ZabEffect::ReadBatches { after, token } => {
                 server.log_reads += 1;
                 let log: Vec<Batch> = server
                     .log
@@ -207,13 +224,14 @@ impl ZabTestNet {
                     .filter(|b| b.position().zxid > after.zxid)
                     .map(|b| copy(b))
                     .collect();
-                server.zab.on_batches_read(token, Some(log), now_ms);
+                server.zab.complete(
+                    ZabCompletion::BatchesRead {
+                        token,
+                        batches: Some(log),
+                    },
+                    now_ms,
+                );
             }
-            ZabEffect::Change(RoleChange::Lead { epoch }) => {
-                server.changes.push(RoleChange::Lead { epoch });
-                self.propose(id, Zxid::begin(epoch));
-            }
-            ZabEffect::Change(change) => server.changes.push(change),
             ZabEffect::Disconnect { peer, why } => {
                 self.given_up
                     .as_mut()
@@ -227,9 +245,9 @@ impl ZabTestNet {
             ZabEffect::ReadSnapshot { .. } | ZabEffect::WriteSnapshot { .. } => {
                 panic!("these tests use no snapshots")
             }
-            ZabEffect::SetAside => panic!("server {id} must not quarantine its disk"),
-            ZabEffect::Remember(_) => {}
-            ZabEffect::Find { .. } | ZabEffect::Fill { .. } => {
+            ZabEffect::Quarantine => panic!("server {id} must not quarantine its disk"),
+            ZabEffect::StoreWatermarks(_) => {}
+            ZabEffect::FindRepairBatch { .. } | ZabEffect::WriteRepairBatches { .. } => {
                 panic!("these tests have no corrupt logs")
             }
         }
@@ -327,4 +345,14 @@ fn led(after_ms: u64) -> (ZabTestNet, u16, u32, Vec<u16>) {
         epoch,
         (1..=3).filter(|id| *id != leader).collect(),
     )
+}
+
+impl Zab {
+    /// Returns the next effect, for a test that takes the place of the network. Drops events.
+    fn next_effect(&mut self) -> Option<ZabEffect> {
+        std::iter::from_fn(|| self.next_output()).find_map(|output| match output {
+            ZabOutput::Effect(effect) => Some(effect),
+            ZabOutput::Event(_) => None,
+        })
+    }
 }

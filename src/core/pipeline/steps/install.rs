@@ -15,6 +15,7 @@ use crate::pipeline::tree::AppliedTree;
 use crate::pipeline::work::BackgroundTask;
 use falconer_log::snapshot::SnapshotPointer;
 use falconer_tree::TreeState;
+use falconer_zab::ZabCompletion;
 
 /// Progress of a snapshot installation.
 pub(super) struct SnapshotInstall {
@@ -63,7 +64,11 @@ impl Pipeline {
             self.pause_fetch(now);
         }
         self.note_stored(&pointer, end.unwrap_or(0));
-        self.sequencer.snapshot_wrote(pointer, end, now.ms);
+        let completion = match end {
+            Some(end) => ZabCompletion::SnapshotWritten { pointer, end },
+            None => ZabCompletion::SnapshotFailed,
+        };
+        self.sequencer.complete(completion, now.ms);
     }
 
     /// Notes that the file of a peer's snapshot now has `bytes`.
@@ -116,10 +121,10 @@ impl Pipeline {
             .can_load_beside(self.tree.memory_bytes(), pointer.bytes)
         {
             // The journal has switched, so the next run loads only the new tree.
-            return self.effects.push_back(PipelineEffect::StartAgain);
+            return self.effects.push_back(PipelineEffect::Restart);
         }
         self.effects
-            .push_back(PipelineEffect::TellAll(CoreControl::Evict));
+            .push_back(PipelineEffect::Broadcast(CoreControl::Evict));
         let cluster = self.journal.superblock().cluster;
         let hash_seed = self.config.hash_seed;
         self.effects
@@ -176,7 +181,7 @@ impl Pipeline {
         self.feed
             .set_loaded_at(self.journal.superblock().cluster, position);
         self.effects
-            .push_back(PipelineEffect::TellAll(CoreControl::Swap(
+            .push_back(PipelineEffect::Broadcast(CoreControl::Swap(
                 self.tree.view().clone(),
             )));
     }
