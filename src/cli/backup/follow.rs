@@ -20,6 +20,7 @@ use clap::Args;
 use falconer_admin::status::ServerStatus;
 use falconer_runtime::logging::stderr_line;
 use falconer_wire::batch::LogPosition;
+use falconer_wire::zxid::Zxid;
 use serde_json::json;
 use std::fs::{self, File};
 use std::io::{BufReader, Write};
@@ -242,7 +243,14 @@ impl ContinuousBackup {
         }
         // Saves the transactions up to the signal, if a server responds in time.
         match self.poll() {
-            Err(CliError::NoServer(_) | CliError::Gone(_)) => Ok(()),
+            Err(CliError::NoServer(why) | CliError::Gone(why)) => {
+                stderr_line!(
+                    "stopping at zxid {}, which may not be the latest: {}",
+                    self.changes.end.zxid,
+                    self.dir.reword(&why)
+                );
+                Ok(())
+            }
             done => done,
         }
     }
@@ -340,10 +348,11 @@ impl ContinuousBackup {
     fn poll(&mut self) -> Result<(), CliError> {
         let (local_ms, time_ms) = self.source.download(self.changes.end, |server, status| {
             let local_ms = now_ms();
-            let confirmed = confirm_current(server);
+            let confirmed = confirm_current(server).and_then(|()| server.status());
             // A server without a quorum still has committed batches to offer.
             self.changes.append_from(server)?;
-            confirmed.map(|()| (local_ms, status.now_ms))
+            check_holds(server, self.changes.end.zxid, confirmed?.zxid)?;
+            Ok((local_ms, status.now_ms))
         })?;
         self.coverage.extend_to(Observation {
             zxid: self.changes.end.zxid,
@@ -378,6 +387,18 @@ impl ContinuousBackup {
             save_base(&self.dir, server, status, cluster, &mut self.out)
         })
     }
+}
+
+/// A time is covered only once the backup holds what the server had applied when a quorum confirmed
+/// it. A response that ends regularly is no proof of that.
+fn check_holds(server: &AdminServer<'_>, saved: Zxid, confirmed: Zxid) -> Result<(), CliError> {
+    if saved >= confirmed {
+        return Ok(());
+    }
+    Err(CliError::NoServer(format!(
+        "{} is at zxid {confirmed}, but has sent its log only up to {saved}",
+        server.url()
+    )))
 }
 
 /// Saves a snapshot, provided that it belongs to `cluster`.

@@ -41,7 +41,7 @@ use std::time::{Duration, Instant};
 use threads::{ThreadPriority, spawn};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// Maximum number of concurrent downloads.
 const DOWNLOADS_MAX: usize = 4;
@@ -54,6 +54,9 @@ const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time allowed for a quorum to confirm a sync.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 const SYNC_SESSION_MS: u32 = 10_000;
+/// Time allowed for this server's log to reach its tree. The client may then try another server.
+const LOG_TIMEOUT: Duration = Duration::from_secs(2);
+const LOG_CHECK_EVERY: Duration = Duration::from_millis(10);
 /// How long a client may stall before its download is abandoned.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a download that waits for its client checks whether its view is recalled.
@@ -228,10 +231,7 @@ impl Downloads {
 
     /// Returns the tree and the log as of now, and the permit to read them.
     async fn begin(&self) -> Outcome<(BackupSource, OwnedSemaphorePermit)> {
-        let source = self.backup_source().await.ok_or(HttpResponse::text(
-            503,
-            "this server cannot provide a backup at the moment\n",
-        ))?;
+        let source = self.backup_source().await?;
         let busy = |_| {
             HttpResponse::text(
                 429,
@@ -244,11 +244,38 @@ impl Downloads {
         ))
     }
 
-    async fn backup_source(&self) -> Option<BackupSource> {
+    /// Like [`Self::begin`], for a reader of the log. A server applies what a quorum has logged, so
+    /// its own log can end before its tree, and a download would silently lack committed writes.
+    async fn begin_with_log(&self) -> Outcome<(BackupSource, OwnedSemaphorePermit)> {
+        let (mut source, permit) = self.begin().await?;
+        let position = source.position;
+        let deadline = Instant::now() + LOG_TIMEOUT;
+        while source.log.durable().zxid < position.zxid {
+            if Instant::now() >= deadline {
+                let why = format!(
+                    "this server's disk has not logged the writes up to zxid {} yet\n",
+                    position.zxid
+                );
+                return Err(HttpResponse::text(503, why));
+            }
+            sleep(LOG_CHECK_EVERY).await;
+            source = self.backup_source().await?;
+        }
+        // Under load the tree stays ahead, so the download ends where the tree was at first.
+        Ok((BackupSource { position, ..source }, permit))
+    }
+
+    async fn backup_source(&self) -> Outcome<BackupSource> {
         let (to, source) = oneshot::channel();
         self.server.post_pipeline(PipelineMessage::BackupSource(to));
         // The pipeline does not handle control messages while it loads the data.
-        timeout(SOURCE_TIMEOUT, source).await.ok()?.ok().flatten()
+        match timeout(SOURCE_TIMEOUT, source).await {
+            Ok(Ok(Some(source))) => Ok(source),
+            _ => Err(HttpResponse::text(
+                503,
+                "this server cannot provide a backup at the moment\n",
+            )),
+        }
     }
 
     fn priority_for(&self, view: &TreeView) -> ThreadPriority {
@@ -284,7 +311,10 @@ impl Downloads {
 
 pub(super) async fn download(call: Call, what: AdminDownload) -> Outcome<Response> {
     let downloads = &call.state.downloads;
-    let (source, permit) = downloads.begin().await?;
+    let (source, permit) = match what {
+        AdminDownload::Changes { .. } => downloads.begin_with_log().await?,
+        _ => downloads.begin().await?,
+    };
     let zxid = source.position.zxid.to_string();
     let size = if what == AdminDownload::ZooKeeper {
         Some(downloads.size(&source).await?)
@@ -368,7 +398,7 @@ pub(super) async fn node_history(call: Call) -> Outcome {
             ..
         },
         permit,
-    ) = call.state.downloads.begin().await?;
+    ) = call.state.downloads.begin_with_log().await?;
     let disk = call.state.downloads.disk.clone();
     let (to, scanned) = oneshot::channel();
     spawn(ThreadPriority::Lowest, move || {
