@@ -72,8 +72,9 @@ updateStrategy:
 # A continuous backup on a volume of its own, which outlives the release. Needs `tls.secretName`. Enabling it restarts the servers.
 backup:
   enabled: false
-  # How far back a restore can go, and the interval between full backups.
-  keep: 7d
+  # How far back a restore can go, such as 30d. If empty, a backup keeps its period, and a new one has 7d.
+  keep: ""
+  # The interval between full backups.
   every: 1d
   size: 20Gi
   storageClassName: ""

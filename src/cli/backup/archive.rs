@@ -4,6 +4,7 @@
 //! <zxid>.base      snapshot of the tree after that transaction (docs/internals/data-files.md)
 //! <zxid>.changes   the batches after that transaction in wire format, up to the start of the next file
 //! coverage.json    the periods during which the backup was complete
+//! keep             how far back a restore must be able to go
 //! ```
 //! Each batch carries the hash of its predecessor, which exposes missing, corrupt and foreign
 //! batches. The state at a point in time is returned only if the backup proves it: a point before

@@ -41,15 +41,15 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// Options that apply only with `--follow`.
 #[derive(Args, Debug)]
 pub(super) struct FollowOptions {
-    /// With --follow: how far back a restore must be able to go.
+    /// With --follow: how far back a restore must be able to go. The directory remembers it.
+    /// Default for a new directory: 7d.
     #[arg(
         long,
         value_name = "TIME",
-        default_value = "7d",
         value_parser = humantime::parse_duration,
         conflicts_with = "file"
     )]
-    keep: Duration,
+    keep: Option<Duration>,
     /// With --follow: interval between full snapshots. A restore replays the transactions since the
     /// last one.
     #[arg(
@@ -176,13 +176,14 @@ impl ContinuousBackup {
             coverage = Coverage::default();
             coverage.start_range(range);
         }
-        let mut source = BackupSource::new(http, BackupArchive::open(dir.path())?.newest().cluster);
+        let archive = BackupArchive::open(dir.path())?;
+        let mut source = BackupSource::new(http, archive.newest().cluster);
 
         // Comes before any write, because the disk may be full. The backup of another ensemble may be
         // all that is left of it.
-        let mut retention = Retention::new(options.keep);
+        let mut retention = Retention::open(&archive, options.keep);
         if source.is_own_backup() {
-            retention.prune(&dir, &mut coverage, &mut out)?;
+            retention.apply(&dir, &mut coverage, &mut out)?;
         }
         let changes = ChangesWriter::resume(&dir, &BackupArchive::open(dir.path())?)?;
         let shown = dir.named().display();
@@ -257,9 +258,9 @@ impl ContinuousBackup {
 
     /// Moves on to the directory that the operator's path leads to, if that has changed. While that
     /// is impossible, the backup continues where it is, and its lag grows.
-    fn follow_path(&mut self, options: &FollowOptions) {
+    fn follow_path(&mut self) {
         if self.dir.is_displaced()
-            && let Err(error) = self.start_anew(options)
+            && let Err(error) = self.start_anew()
         {
             self.displacement.report(format_args!(
                 "{} no longer leads to the directory of this backup, and gets no new one: {error}. \
@@ -272,7 +273,7 @@ impl ContinuousBackup {
         self.displacement.end();
     }
 
-    fn start_anew(&mut self, options: &FollowOptions) -> Result<(), CliError> {
+    fn start_anew(&mut self) -> Result<(), CliError> {
         // A volume that is too small would otherwise cost the servers one snapshot after another.
         if self
             .failed_move
@@ -304,15 +305,15 @@ impl ContinuousBackup {
         self.changes = changes;
         self.coverage = Coverage::default();
         self.coverage.start_range(range);
-        self.retention = Retention::new(options.keep);
+        self.retention = self.retention.for_successor();
         Ok(())
     }
 
     fn step(&mut self, options: &FollowOptions) -> Result<(), CliError> {
-        self.follow_path(options);
+        self.follow_path();
         if self.source.is_own_backup() {
             self.retention
-                .prune(&self.dir, &mut self.coverage, &mut self.out)?;
+                .apply(&self.dir, &mut self.coverage, &mut self.out)?;
         }
 
         // Batches that are appended to a moved or deleted file would be missing from the backup.

@@ -23,6 +23,7 @@ mod later_uploads;
 mod metrics;
 mod moment;
 mod new_file;
+mod period;
 mod printer;
 mod replaced;
 mod replay;

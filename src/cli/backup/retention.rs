@@ -1,33 +1,72 @@
-//! Deletes the files of a continuous backup that no restore within `--keep` needs.
+//! Deletes the files of a continuous backup that no restore within its period needs.
 
 use super::archive::BackupArchive;
 use super::coverage::Coverage;
 use super::file_error;
 use super::held_dir::HeldDirectory;
+use super::period;
 use crate::error::CliError;
 use crate::output::CommandOutput;
 use falconer_runtime::logging::stderr_line;
 use falconer_wire::zxid::Zxid;
+use humantime::format_duration;
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
 
 pub(super) struct Retention {
     keep: Duration,
+    /// Whether the directory records `keep`.
+    is_recorded: bool,
     /// Bases that failed verification, and therefore cannot replace older files.
     corrupt: Vec<Zxid>,
 }
 
 impl Retention {
-    pub(super) fn new(keep: Duration) -> Retention {
+    /// `requested` is the value of `--keep`, which alone can shorten the period.
+    pub(super) fn open(archive: &BackupArchive, requested: Option<Duration>) -> Retention {
+        let recorded = period::read(&archive.path);
+        let keep = requested
+            .or(recorded)
+            .unwrap_or_else(|| period::shown_by(archive));
         Retention {
             keep,
+            is_recorded: recorded == Some(keep),
             corrupt: Vec::new(),
         }
     }
 
+    /// Returns the same period for a new directory.
+    pub(super) fn for_successor(&self) -> Retention {
+        Retention {
+            keep: self.keep,
+            is_recorded: false,
+            corrupt: Vec::new(),
+        }
+    }
+
+    /// Deletes the obsolete files, and records the period if it is new.
+    pub(super) fn apply(
+        &mut self,
+        dir: &HeldDirectory,
+        coverage: &mut Coverage,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        self.prune(dir, coverage, out)?;
+        if !self.is_recorded {
+            period::write(dir.path(), self.keep)?;
+            self.is_recorded = true;
+            stderr_line!(
+                "{}: keeping backups for {}; --keep changes that",
+                dir.named().display(),
+                format_duration(self.keep)
+            );
+        }
+        Ok(())
+    }
+
     /// Writes nothing, so it also works on a full disk.
-    pub(super) fn prune(
+    fn prune(
         &mut self,
         dir: &HeldDirectory,
         coverage: &mut Coverage,
@@ -58,7 +97,7 @@ impl Retention {
             let file = shown.display();
             out.result(
                 &json!({ "deleted": file.to_string() }),
-                format_args!("{file}: deleted, older than --keep"),
+                format_args!("{file}: deleted, older than {}", format_duration(self.keep)),
             )?;
         }
         coverage.forget_before(zxid);

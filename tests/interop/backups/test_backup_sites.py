@@ -152,7 +152,7 @@ def test_an_interrupted_upload_leaves_a_restorable_copy(make_server, s3, tmp_pat
     directory, done = download_and_verify("last")
     assert done.returncode == 0 and {file.name for file in directory.iterdir()} == {
         file.name for file in (tmp_path / "backup").iterdir()
-    } - {"lock"}
+    } - {"lock", "keep"}
 
 
 @tiers.UPLOADS

@@ -32,7 +32,7 @@ def upload(directory, remote, code=0, **variables):
 
 
 def contents(directory):
-    return {file.name: file.read_bytes() for file in directory.iterdir() if file.is_file() and file.name != "lock"}
+    return {file.name: file.read_bytes() for file in directory.iterdir() if file.is_file() and file.name not in ("lock", "keep")}
 
 
 def back_up(server, directory, node, *options):

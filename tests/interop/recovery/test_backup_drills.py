@@ -2,8 +2,8 @@
 
 import os
 import re
+import shlex
 import shutil
-import string
 import subprocess
 
 import drills
@@ -60,10 +60,10 @@ class BackupMachine(Follower):
         elif verb != "stop" and not is_running:
             settings = self.localise(re.search("^Environment=(.*\n)", UNIT, re.MULTILINE)[1] + ENVIRONMENT).split()
             environment = dict(setting.split("=", 1) for setting in settings)
-            command = string.Template(self.localise(re.search("^ExecStart=(.*)", UNIT, re.MULTILINE)[1])).substitute(environment)
+            command = self.localise(re.search("^ExecStart=(.*)", UNIT, re.MULTILINE)[1]).replace("$$", "$")
             self.directory.mkdir(exist_ok=True)
             with self.log_file.open("wb") as log:
-                self.child = subprocess.Popen(command.split(), env=environment, stdout=log, stderr=log)
+                self.child = subprocess.Popen(shlex.split(command), env=environment, stdout=log, stderr=log)
 
     def run(self, script, runner=shell):
         """Returns the output of the last line."""

@@ -21,7 +21,7 @@ check_settings() {
 check_backup_options() {
     local error
     # The options before --help are validated.
-    error=$(falconer backup --keep="$BACKUP_KEEP" --every="$BACKUP_EVERY" --help 2>&1) ||
+    error=$(falconer backup ${BACKUP_KEEP:+"--keep=$BACKUP_KEEP"} --every="$BACKUP_EVERY" --help 2>&1) ||
         fail "the backup would not start: $(head -n 1 <<<"${error#error: }")" "nothing was changed; correct backup.keep or backup.every"
 }
 
@@ -75,7 +75,7 @@ remove_surplus_servers() {
 }
 
 check_settings
-[[ -z ${BACKUP_KEEP:-} ]] || check_backup_options
+[[ -z ${BACKUP_EVERY:-} ]] || check_backup_options
 
 # Argo CD also runs this hook before the first sync.
 [[ ! -e $installed/falconer.toml ]] && has_no_pods && exit 0

@@ -80,7 +80,9 @@ spec:
               {{- .Files.Get "files/backup.sh" | trim | nindent 14 }}
             - backup.sh
           args:
-            - --keep={{ $backup.keep | default "7d" }}
+            {{- with $backup.keep }}
+            - --keep={{ . }}
+            {{- end }}
             - --every={{ $backup.every | default "1d" }}
             - --metrics-address=0.0.0.0:7001
           env:

@@ -129,7 +129,7 @@ spec:
               value: {{ ne (include "falconer.updateStrategy" . | fromJson).type "OnDelete" | quote }}
             {{- if (.Values.backup).enabled }}
             - name: BACKUP_KEEP
-              value: {{ .Values.backup.keep | default "7d" | quote }}
+              value: {{ .Values.backup.keep | default "" | quote }}
             - name: BACKUP_EVERY
               value: {{ .Values.backup.every | default "1d" | quote }}
             {{- end }}
