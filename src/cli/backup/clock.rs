@@ -30,6 +30,11 @@ impl ClockOffset {
         })
     }
 
+    /// Returns the ensemble's time in milliseconds since 1970.
+    pub(super) fn now_ms(self) -> i64 {
+        now_ms() + self.ms
+    }
+
     /// Like [`Self::of_status`], if the server belongs to the ensemble of `archive`. The clock of any
     /// other says nothing about the times in the backup.
     pub(super) fn of_member(status: &ServerStatus, archive: &BackupArchive) -> Option<ClockOffset> {

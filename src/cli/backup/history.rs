@@ -10,7 +10,7 @@ use super::archive::BackupArchive;
 use super::base::BaseSnapshot;
 use super::clock::{ClockOffset, EnsembleClock};
 use super::http_client::{AdminServer, save_body};
-use super::moment::{Moment, PointInTime, now_ms};
+use super::moment::{Moment, PointInTime, now_ms, utc};
 use super::printer::{ChangeEvent, ChangeOrigin, ChangePrinter, NodeValue};
 use super::replay::BackupReplay;
 use super::steps::steps;
@@ -27,6 +27,9 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
+
+/// A time this little ahead of the server's clock is the present by another machine's.
+const CLOCK_TOLERANCE_MS: i64 = 5000;
 
 /// Source of the history, and output options.
 #[derive(Args, Debug)]
@@ -52,7 +55,8 @@ pub struct HistoryCommand {
     /// Root of the subtree.
     #[arg(default_value = "/", value_parser = path::node)]
     path: String,
-    /// Start at this point: a duration ago such as 1h, a time in UTC, or a zxid.
+    /// Start at this point: a duration ago such as 1h, a zxid, or a time, which is in UTC unless it
+    /// has an offset.
     #[arg(long, value_name = "MOMENT", value_parser = Moment::parse)]
     since: Option<Moment>,
     /// Stop at this point.
@@ -68,7 +72,8 @@ pub struct Diff {
     /// Root of the subtree.
     #[arg(default_value = "/", value_parser = path::node)]
     path: String,
-    /// The earlier point: a duration ago such as 1h, a time in UTC, or a zxid.
+    /// The earlier point: a duration ago such as 1h, a zxid, or a time, which is in UTC unless it
+    /// has an offset.
     #[arg(long, value_name = "MOMENT", value_parser = Moment::parse)]
     since: Moment,
     /// The later point. Default: now.
@@ -83,6 +88,8 @@ struct HistorySource {
     /// The path that the user gave, with the chroot of `--server` applied.
     root: String,
     clock: EnsembleClock,
+    /// The present, at which the log of a running server ends. A backup knows its own end.
+    present_ms: Option<i64>,
     /// The anonymous files of a downloaded archive.
     _downloads: Vec<File>,
 }
@@ -103,6 +110,7 @@ impl HistorySourceArgs {
                 clock: EnsembleClock::for_moments(moments, started_ms, measure),
                 archive,
                 root: path.into(),
+                present_ms: None,
                 _downloads: Vec::new(),
             });
         }
@@ -123,12 +131,13 @@ impl HistorySourceArgs {
             Err(CliError::Gone(_)) => http.on_any_server(download_log)?,
             done => done?,
         };
-        let measure =
-            || ClockOffset::of_status(&http.on_any_server(|server| server.status()).ok()?);
+        let status = http.on_any_server(|server| server.status());
+        let offset = status.ok().as_ref().and_then(ClockOffset::of_status);
         Ok(HistorySource {
             archive,
             root,
-            clock: EnsembleClock::for_moments(moments, started_ms, measure),
+            clock: EnsembleClock::for_moments(moments, started_ms, || offset),
+            present_ms: Some(offset.map_or_else(now_ms, ClockOffset::now_ms)),
             _downloads,
         })
     }
@@ -176,18 +185,41 @@ fn check_order(
     Ok(())
 }
 
+/// Fails if `since` has not come yet, which would read as "nothing has changed". `start` is the
+/// state at `since`.
+fn check_is_past(
+    since: PointInTime,
+    start: &BackupReplay,
+    present_ms: Option<i64>,
+) -> Result<(), CliError> {
+    let (PointInTime::Time(since_ms), Some(present_ms)) = (since, present_ms) else {
+        return Ok(());
+    };
+    // The leader's clock, which the transactions carry, may be ahead of this server's.
+    if since_ms <= present_ms + CLOCK_TOLERANCE_MS || start.has_later_txn() {
+        return Ok(());
+    }
+    Err(CliError::Usage(format!(
+        "--since {since} UTC is in the future: the server's time is {} UTC. Give a local time its \
+         offset, such as +02:00",
+        utc(present_ms)
+    )))
+}
+
 impl HistoryCommand {
     pub(crate) fn run(&self) -> Result<(), CliError> {
         let HistorySource {
             archive,
             root,
             clock,
+            present_ms,
             _downloads,
         } = self.past.open(&self.path, &[self.since, self.until])?;
         let since = self.since.map(|since| clock.resolve(since));
         let until = self.until.map(|until| clock.resolve(until));
         check_order(since, None, until)?;
         let (mut replay, mut is_complete) = HistoryCommand::start(&archive, since, until)?;
+        since.map_or(Ok(()), |since| check_is_past(since, &replay, present_ms))?;
         let mut printer = ChangePrinter::new(self.past.json, self.past.full);
         loop {
             let reached =
@@ -387,6 +419,7 @@ impl Diff {
         check_order(Some(since), None, until)?;
         let mut start = source.archive.state_at(Some(since))?;
         check_order(Some(since), Some(&start), until)?;
+        check_is_past(since, &start, source.present_ms)?;
         let before = start.state.publish();
         let past = source.archive.advance(start, until)?;
         let mut printer = ChangePrinter::new(self.past.json, self.past.full);

@@ -2,7 +2,12 @@
 
 use falconer_admin::date::log_date;
 use falconer_wire::zxid::Zxid;
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::Offset;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+const EXPECTED: &str = "expected a zxid such as 0x500000012, a duration ago such as 15m, a time in \
+    UTC such as \"2026-12-17 21:45\", or a time with an offset such as 2026-12-17T23:45:00+02:00";
 
 /// A point in the transaction history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,7 +26,7 @@ pub(super) enum Moment {
 }
 
 impl Moment {
-    /// Parses `0x500000012`, `15m` (ago) or `2026-12-17 21:45:00` (UTC).
+    /// Parses `0x500000012`, `15m` (ago), `2026-12-17 21:45` (UTC) or `2026-12-17T23:45:00+02:00`.
     pub(super) fn parse(text: &str) -> Result<Moment, String> {
         if let Some(digits) = text.strip_prefix("0x") {
             return Zxid::from_hex(digits)
@@ -31,26 +36,34 @@ impl Moment {
         if let Ok(ago) = humantime::parse_duration(text) {
             return Ok(Moment::Ago(ago));
         }
-        let full = if text.len() == "2026-12-17 21:45".len() {
-            format!("{text}:00")
-        } else {
-            text.to_owned()
-        };
-        let time = humantime::parse_rfc3339_weak(&full);
-        let since = time
-            .ok()
-            .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-        since
-            .map(|since| Moment::Fixed(PointInTime::Time(since.as_millis() as i64)))
-            .ok_or_else(|| {
-                "expected a zxid such as 0x500000012, a duration ago such as 15m or 2h, or a time \
-                 in UTC such as \"2026-12-17 21:45:00\""
-                    .into()
-            })
+        parse_time(text).map(|ms| Moment::Fixed(PointInTime::Time(ms)))
     }
 
     pub(super) fn is_relative(self) -> bool {
         matches!(self, Moment::Ago(_))
+    }
+}
+
+/// Returns the milliseconds since 1970. A time without an offset is in UTC.
+fn parse_time(text: &str) -> Result<i64, String> {
+    // Our own output ends with " UTC", and some logs put a space before the offset.
+    let text = text
+        .replace(" UTC", "Z")
+        .replace(" +", "+")
+        .replace(" -", "-");
+    let pieces = Pieces::parse(&text).map_err(|_| EXPECTED)?;
+    let time = pieces
+        .time()
+        .ok_or("a date needs a time of day, as in \"2026-12-17 21:45\"")?;
+    let offset = match (pieces.to_numeric_offset(), pieces.time_zone_annotation()) {
+        (Some(offset), _) => offset,
+        (None, None) => Offset::UTC,
+        (None, Some(_)) => return Err("give the time zone as an offset, such as +02:00".into()),
+    };
+    let timestamp = offset.to_timestamp(pieces.date().to_datetime(time));
+    match timestamp.map(|timestamp| timestamp.as_millisecond()) {
+        Ok(ms) if ms >= 0 => Ok(ms),
+        _ => Err("the year must be between 1970 and 9999".into()),
     }
 }
 
@@ -114,7 +127,18 @@ mod tests {
         );
         let at = PointInTime::Time(1_795_548_562_534);
         assert_eq!(at.to_string(), "2026-11-24 19:29:22.534");
-        for text in ["2026-11-24 19:29:22.534", "2026-11-24T19:29:22.534Z"] {
+        for text in [
+            "2026-11-24 19:29:22.534",
+            "2026-11-24 19:29:22,534",
+            "2026-11-24 19:29:22.534 UTC",
+            "2026-11-24T19:29:22.534Z",
+            "2026-11-24T19:29:22.534999999Z",
+            "2026-11-24T21:29:22.534+02:00",
+            "2026-11-24T21:29:22.534+0200",
+            "2026-11-24 21:29:22.534 +0200",
+            "2026-11-24 14:29:22.534-05",
+            "2026-11-25T01:14:22.534+05:45[Asia/Kathmandu]",
+        ] {
             assert_eq!(Moment::parse(text), Ok(Moment::Fixed(at)), "{text}");
         }
         assert_eq!(
@@ -129,7 +153,19 @@ mod tests {
             PointInTime::Time(1).comes_before(PointInTime::Time(2))
                 && !PointInTime::Zxid(Zxid(2)).comes_before(PointInTime::Zxid(Zxid(1)))
         );
-        for bad in ["", "yesterday", "0x", "12:30"] {
+        for bad in [
+            "",
+            "yesterday",
+            "0x",
+            "12:30",
+            "2026-11-24",
+            "2026-02-30 12:00",
+            "1969-12-31 23:59",
+            "2026-11-24 19:29:22.534 CET",
+            "2026-11-24 19:29:22.534+",
+            "2026-11-24 19:29:22.534+02:00 UTC",
+            "2026-11-24T19:29:22[Europe/Berlin]",
+        ] {
             assert!(Moment::parse(bad).is_err(), "{bad}");
         }
     }

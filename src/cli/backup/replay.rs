@@ -37,6 +37,11 @@ impl BackupReplay {
         }
     }
 
+    /// Returns whether [`Self::forward`] has stopped before a later transaction.
+    pub(super) fn has_later_txn(&self) -> bool {
+        self.next.is_some()
+    }
+
     /// Replays up to `until`. Calls `before` ahead of each transaction, with the tree, the
     /// transaction and its client. Returns false if the batches ended first, at a gap or at the end
     /// of the backup.

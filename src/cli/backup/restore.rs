@@ -48,8 +48,8 @@ pub struct Restore {
     backup: PathBuf,
     /// Configuration file of the server whose data directory to create.
     config: Option<PathBuf>,
-    /// Restore to this point: a zxid, a duration ago such as 15m, or a time in UTC. Default: the
-    /// end of the backup.
+    /// Restore to this point: a zxid, a duration ago such as 15m, or a time, which is in UTC
+    /// unless it has an offset. Default: the end of the backup.
     #[arg(long, value_name = "MOMENT", value_parser = Moment::parse)]
     at: Option<Moment>,
     /// Restore to the point just before this transaction, such as a delete that `history` shows.
