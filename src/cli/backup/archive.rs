@@ -65,6 +65,12 @@ fn numbered(dir: &Path, ending: &str) -> io::Result<Vec<(Zxid, PathBuf)>> {
     Ok(found)
 }
 
+/// Returns whether `path` is named like a data file of a continuous backup.
+pub(super) fn is_backup_file(path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|kind| kind == "base" || kind == "changes")
+}
+
 pub(super) fn base_name(zxid: Zxid) -> String {
     format!("{zxid:016x}.base")
 }

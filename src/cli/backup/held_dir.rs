@@ -1,6 +1,7 @@
 //! The directory of a continuous backup, locked and held open. A move, a mount or a changed symbolic
 //! link therefore cannot redirect the backup into the files of another one.
 
+use super::archive::is_backup_file;
 use super::file_error;
 use crate::error::CliError;
 use crate::storage::private_files;
@@ -105,11 +106,7 @@ impl HeldDirectory {
 
 fn check_no_backup(dir: &Path) -> Result<(), CliError> {
     for entry in std::fs::read_dir(dir).map_err(file_error(dir))? {
-        let path = entry?.path();
-        if path
-            .extension()
-            .is_some_and(|kind| kind == "base" || kind == "changes")
-        {
+        if is_backup_file(&entry?.path()) {
             return Err(CliError::Failed(format!(
                 "{} holds another backup",
                 dir.display()

@@ -10,6 +10,7 @@ use super::archive::BackupArchive;
 use super::base::BaseSnapshot;
 use super::clock::{ClockOffset, EnsembleClock};
 use super::http_client::{AdminServer, save_body};
+use super::later_uploads;
 use super::moment::{Moment, PointInTime, now_ms, utc};
 use super::printer::{ChangeEvent, ChangeOrigin, ChangePrinter, NodeValue};
 use super::replay::BackupReplay;
@@ -104,6 +105,7 @@ impl HistorySourceArgs {
                 "with --from, which reads a backup instead of a server",
             )?;
             self.typed.warn(CREDENTIAL_FLAGS, "with --from");
+            later_uploads::warn_about(backup);
             let archive = BackupArchive::open(backup)?;
             let measure = || ClockOffset::of_running_backup(&archive);
             return Ok(HistorySource {

@@ -134,7 +134,7 @@ impl Restore {
                 "when restoring into a data directory",
             );
         }
-        later_uploads::warn_about(&self.backup);
+        later_uploads::check_is_selected(&self.backup)?;
         let archive = BackupArchive::open(&self.backup)?;
         let mut past = archive
             .state_at(self.point(&archive, started_ms))

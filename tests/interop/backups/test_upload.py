@@ -71,7 +71,7 @@ def test_the_backup_of_a_lost_ensemble_is_kept(uploaded, make_server, tmp_path):
     back_up(empty, backup, "/replaced")
     later = assert_keeps_both(backup, remote)
     assert later.name.encode() in falconer("verify", remote).stderr
-    assert later.name.encode() in falconer("restore", remote, "--data-dir", tmp_path / "restored").stderr
+    assert later.name.encode() in falconer("restore", remote, "--data-dir", tmp_path / "restored", code=2).stderr
     assert b"/precious" in falconer("history", "--from", remote).stdout
     for file in contents(remote):
         (remote / file).unlink()

@@ -210,7 +210,8 @@ def test_an_empty_ensemble_uploads_before_the_restore(machine, uploaded, make_se
     assert "That backup is kept" in machine.run(SEND, run_on).stderr
     machine.run(DOWNLOAD)
     assert "is a separate backup" in machine.run(VERIFY_DOWNLOAD, run_on).stderr
-    assert restored(machine.home / "downloaded") == uploaded
+    assert "downloaded/. from" in machine.run("falconer restore downloaded --data-dir restored", refusal)
+    assert restored(f"{machine.home}/downloaded/.") == uploaded
 
 
 @needs_rclone
