@@ -201,6 +201,11 @@ impl Downloads {
 
     /// Waits until this server has applied every transaction that was committed before the call.
     async fn sync(&self, call: &Call) -> Outcome<()> {
+        // Only the members of an ensemble have a membership. A standalone server is always up to
+        // date.
+        if call.state.view().await?.members().is_none() {
+            return Ok(());
+        }
         let request = Request::Sync {
             path: path::ROOT.into(),
         };
@@ -311,6 +316,15 @@ impl Downloads {
 
 pub(super) async fn download(call: Call, what: AdminDownload) -> Outcome<Response> {
     let downloads = &call.state.downloads;
+    // A server that has just been cut off still serves, and cannot tell that it lacks writes.
+    let must_be_current = match what {
+        AdminDownload::Snapshot => call.parameter("stale") != "true",
+        AdminDownload::ZooKeeper => true,
+        AdminDownload::Past | AdminDownload::Changes { .. } => false,
+    };
+    if must_be_current {
+        downloads.sync(&call).await?;
+    }
     let (source, permit) = match what {
         AdminDownload::Changes { .. } => downloads.begin_with_log().await?,
         _ => downloads.begin().await?,
@@ -368,11 +382,7 @@ pub(super) async fn download(call: Call, what: AdminDownload) -> Outcome<Respons
 
 pub(super) async fn changes(call: Call) -> Outcome<Response> {
     if call.parameter("sync") == "true" {
-        // Only the members of an ensemble have a membership. A standalone server is always up to
-        // date.
-        if call.state.view().await?.members().is_some() {
-            call.state.downloads.sync(&call).await?;
-        }
+        call.state.downloads.sync(&call).await?;
         if call.parameter("after").is_empty() {
             return Ok(Response::default());
         }
