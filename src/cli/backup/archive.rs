@@ -14,6 +14,7 @@
 
 use super::base::BaseSnapshot;
 use super::coverage::Coverage;
+use super::input::is_directory;
 use super::moment::{PointInTime, utc};
 use super::replay::{BackupReplay, BatchReader, ChangesFile};
 use super::{damaged, file_error};
@@ -81,16 +82,8 @@ pub(super) fn changes_name(zxid: Zxid) -> String {
 
 impl BackupArchive {
     pub(super) fn open(path: &Path) -> Result<BackupArchive, CliError> {
-        if std::fs::metadata(path).map_err(file_error(path))?.is_file() {
-            let bases = vec![BaseSnapshot::open(path)?];
-            let coverage = Some(Coverage::default());
-            return Ok(BackupArchive {
-                path: path.into(),
-                bases,
-                unreadable: Vec::new(),
-                changes: Vec::new(),
-                coverage,
-            });
+        if !is_directory(path) {
+            return Ok(BackupArchive::of_file(path, BaseSnapshot::open(path)?));
         }
         // A running backup updates the coverage last, so it must be read first.
         let coverage = Some(Coverage::read(path));
@@ -146,6 +139,16 @@ impl BackupArchive {
             changes,
             coverage,
         })
+    }
+
+    pub(super) fn of_file(path: &Path, base: BaseSnapshot) -> BackupArchive {
+        BackupArchive {
+            path: path.into(),
+            bases: vec![base],
+            unreadable: Vec::new(),
+            changes: Vec::new(),
+            coverage: Some(Coverage::default()),
+        }
     }
 
     /// Wraps the log that was downloaded from a running server, and the snapshot at which it

@@ -1,11 +1,12 @@
 //! A full backup: a snapshot in Falconer's or ZooKeeper's format, from which changes can be
 //! replayed.
 
+use super::input::BackupInput;
 use super::moment::now_ms;
-use super::{damaged, file_error};
+use super::{STANDARD_STREAM, damaged};
 use crate::error::CliError;
 use crate::storage::format::FileFormat;
-use falconer_log::snapshot::{self, SnapshotFileError};
+use falconer_log::snapshot::{self, SnapshotFileError, stream};
 use falconer_runtime::hash_seed;
 use falconer_runtime::os::files::ReadOnlyDisk;
 use falconer_tree::TreeState;
@@ -13,11 +14,10 @@ use falconer_tree::snapshot::SnapshotLoader;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
 use falconer_zookeeper as zookeeper;
-use falconer_zookeeper::{Compression, ZkTreeRecords};
+use falconer_zookeeper::ZkTreeRecords;
 use serde_json::{Value, json};
 use std::convert::Infallible;
-use std::fs::File;
-use std::io::BufReader;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -28,9 +28,10 @@ pub(super) struct BaseSnapshot {
     /// 0 for the empty tree and for ZooKeeper's format.
     pub cluster: u128,
     pub position: LogPosition,
-    /// The records of a snapshot in ZooKeeper's format, which must be parsed completely to learn
-    /// its zxid.
-    converted: Option<Vec<Vec<u8>>>,
+    /// The records of a snapshot that is not read from its file again: one from a pipe, a compressed
+    /// one, or one in ZooKeeper's format, which must be parsed completely to learn its zxid.
+    records: Option<Vec<Vec<u8>>>,
+    is_zookeepers: bool,
 }
 
 /// Summary of a base whose checksums, records and tree digest were verified.
@@ -43,10 +44,13 @@ pub(super) struct VerifiedBase {
 
 impl BaseSnapshot {
     pub(super) fn open(path: &Path) -> Result<BaseSnapshot, CliError> {
-        match FileFormat::of_file(path)? {
-            Some(FileFormat::ZooKeeperSnapshot(compression)) => {
-                BaseSnapshot::convert(path, compression)
-            }
+        BaseSnapshot::of(path, BackupInput::open(path)?)
+    }
+
+    /// `input` must have been opened from `path`.
+    pub(super) fn of(path: &Path, input: BackupInput) -> Result<BaseSnapshot, CliError> {
+        match input.format {
+            Some(FileFormat::ZooKeeperSnapshot(_)) => BaseSnapshot::convert(path, input.contents),
             Some(FileFormat::Batches | FileFormat::JsonDump) => {
                 let remedy = "`falconer load` reads the output of `dump`; for a continuous \
                               backup, name its directory";
@@ -54,6 +58,9 @@ impl BaseSnapshot {
                     "{}: not a full backup. {remedy}",
                     path.display()
                 )))
+            }
+            _ if !input.is_plain_file => {
+                BaseSnapshot::read(path, input.contents).map_err(|error| damaged(path, &error))
             }
             Some(FileFormat::Snapshot) | None => {
                 let (disk, name) = ReadOnlyDisk::beside(path);
@@ -63,14 +70,26 @@ impl BaseSnapshot {
                     path: Some(path.into()),
                     cluster,
                     position,
-                    converted: None,
+                    records: None,
+                    is_zookeepers: false,
                 })
             }
         }
     }
 
-    fn convert(path: &Path, compression: Compression) -> Result<BaseSnapshot, CliError> {
-        let source = compression.open(BufReader::new(File::open(path).map_err(file_error(path))?));
+    fn read(path: &Path, source: impl Read) -> Result<BaseSnapshot, SnapshotFileError> {
+        let mut records = Vec::new();
+        let (cluster, position) = stream::read(source, |chunk| records.push(chunk.to_vec()))?;
+        Ok(BaseSnapshot {
+            path: Some(path.into()),
+            cluster,
+            position,
+            records: Some(records),
+            is_zookeepers: false,
+        })
+    }
+
+    fn convert(path: &Path, source: impl Read) -> Result<BaseSnapshot, CliError> {
         let snapshot = zookeeper::read_snapshot(source).map_err(|error| damaged(path, &error))?;
         let history = zookeeper::alone(snapshot).map_err(|error| damaged(path, &error))?;
         let zxid = history.last;
@@ -87,13 +106,14 @@ impl BaseSnapshot {
             path: Some(path.into()),
             cluster: 0,
             position: LogPosition { zxid, chain: 0 },
-            converted: Some(records),
+            records: Some(records),
+            is_zookeepers: true,
         })
     }
 
     /// Whether `mirror --to-backup` wrote the file.
     pub(super) fn is_migration(&self) -> bool {
-        self.cluster == 0 && self.path.is_some() && self.converted.is_none()
+        self.cluster == 0 && self.path.is_some() && !self.is_zookeepers
     }
 
     /// Loads the tree and verifies all checksums. `progress` receives the number of bytes read.
@@ -102,7 +122,7 @@ impl BaseSnapshot {
             return Ok(TreeState::with_seed(true, hash_seed()));
         };
         let mut loader = SnapshotLoader::with_seed(true, hash_seed());
-        if let Some(records) = &self.converted {
+        if let Some(records) = &self.records {
             for chunk in records {
                 loader.push(chunk);
             }
@@ -128,14 +148,17 @@ impl BaseSnapshot {
     /// Verifies the base by loading it.
     pub(super) fn verify(&self, progress: impl FnMut(u64)) -> Result<VerifiedBase, CliError> {
         let state = self.load(progress)?;
-        let file = self.path.as_ref().map(std::fs::metadata).transpose()?;
-        let bytes = file.map_or(0, |file| file.len());
-        Ok(VerifiedBase {
-            bytes,
-            nodes: state.node_count(),
-            sessions: state.session_count(),
-            zxid: state.applied(),
-        })
+        let bytes = match (&self.records, &self.path) {
+            (_, Some(path)) if path != STANDARD_STREAM && path.is_file() => {
+                std::fs::metadata(path)?.len()
+            }
+            (records, _) => records
+                .iter()
+                .flatten()
+                .map(|chunk| chunk.len() as u64)
+                .sum(),
+        };
+        Ok(VerifiedBase::of(&state, bytes))
     }
 
     pub(super) fn age(&self) -> Duration {
@@ -160,6 +183,15 @@ impl BaseSnapshot {
 }
 
 impl VerifiedBase {
+    pub(super) fn of(state: &TreeState, bytes: u64) -> VerifiedBase {
+        VerifiedBase {
+            bytes,
+            nodes: state.node_count(),
+            sessions: state.session_count(),
+            zxid: state.applied(),
+        }
+    }
+
     /// Returns the summary for `--json`.
     pub(super) fn record(&self, file: &Path) -> Value {
         let VerifiedBase {

@@ -411,7 +411,7 @@ fn save_base(
     out: &mut CommandOutput,
 ) -> Result<(LogPosition, CoveredRange), CliError> {
     confirm_current(server)?;
-    let (file, base, verified) = download(server, "/backup", &dir.path().join("new"), false)?;
+    let (file, base, verified) = download(server.get("/backup")?, &dir.path().join("new"), false)?;
     if cluster.is_some_and(|cluster| cluster != base.cluster) {
         return Err(CliError::NoServer(format!(
             "{} sent a snapshot of another ensemble",

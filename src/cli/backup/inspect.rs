@@ -1,7 +1,9 @@
 //! `falconer inspect`: prints a data file of Falconer or ZooKeeper, recognised by its magic number.
 //! It only reads and takes no lock, so a running server may be using the file.
 
+use super::base::BaseSnapshot;
 use super::damaged;
+use super::input::BackupInput;
 use super::moment::utc;
 use super::printer::{ChangeEvent, ChangeOrigin, ChangePrinter, NodeValue};
 use super::replay::ChangesFile;
@@ -9,16 +11,14 @@ use super::steps::steps;
 use crate::error::{CliError, each};
 use crate::output::{NodeDataJson, NodeJson, kind};
 use crate::storage::epochs::parse_zxid;
+use crate::storage::format::FileFormat;
 use clap::Args;
 use falconer_log::disk::Errno;
 use falconer_log::inspect::{self, SegmentItem};
 use falconer_log::segment;
-use falconer_log::snapshot;
 use falconer_log::superblock::{self, Superblock};
-use falconer_runtime::hash_seed;
 use falconer_runtime::os::files::ReadOnlyDisk;
 use falconer_tree::path;
-use falconer_tree::snapshot::SnapshotLoader;
 use falconer_wire::batch::Batch;
 use falconer_wire::record::Stat;
 use falconer_wire::zxid::Zxid;
@@ -98,7 +98,10 @@ fn inspect(file: &Path, after: Option<Zxid>, to: &mut ChangePrinter) -> Result<(
         Some(b"FBAT") => changes(file, to),
         Some(b"ZKLG") => zookeeper_log(file, to),
         _ if let Some(compression) = Compression::of_snapshot(&magic) => {
-            zookeeper_snapshot(file, compression, to)
+            match BackupInput::open(file)?.format {
+                Some(FileFormat::Snapshot) => snapshot(file, to),
+                _ => zookeeper_snapshot(file, compression, to),
+            }
         }
         _ if is_unused => fields(to, &[("holds", "nothing yet".into())]),
         _ => Err(damaged(
@@ -263,18 +266,13 @@ fn node(
 }
 
 fn snapshot(file: &Path, to: &mut ChangePrinter) -> Result<(), CliError> {
-    let (disk, name) = ReadOnlyDisk::beside(file);
-    let (cluster, position) =
-        snapshot::describe(&disk, &name).map_err(|bad| damaged(file, &bad))?;
-    let mut loader = SnapshotLoader::with_seed(true, hash_seed());
-    snapshot::read(&disk, &name, cluster, |chunk| loader.push(chunk), |_| ())
-        .map_err(|bad| damaged(file, &bad))?;
-    let state = loader.finish().map_err(|bad| damaged(file, &bad))?;
+    let base = BaseSnapshot::open(file)?;
+    let state = base.load(|_| ())?;
     fields(
         to,
         &[
-            ("zxid", hex(position.zxid).into()),
-            ("cluster", hex(cluster).into()),
+            ("zxid", hex(base.position.zxid).into()),
+            ("cluster", hex(base.cluster).into()),
             ("nodes", state.node_count().into()),
             ("sessions", state.session_count().into()),
         ],

@@ -18,12 +18,14 @@ mod forks;
 mod held_dir;
 mod history;
 mod http_client;
+mod input;
 mod inspect;
 mod later_uploads;
 mod metrics;
 mod moment;
 mod new_file;
 mod period;
+mod pipe;
 mod printer;
 mod replaced;
 mod replay;
@@ -33,6 +35,7 @@ mod source;
 mod steps;
 mod subtree;
 mod take;
+mod target;
 mod token;
 mod verify;
 
@@ -52,6 +55,9 @@ use crate::storage::file_error;
 use clap::Subcommand;
 use falconer_runtime::logging::stderr_line;
 use std::path::Path;
+
+/// In place of a file, this names standard input or output.
+const STANDARD_STREAM: &str = "-";
 
 /// The backup commands.
 #[derive(Subcommand, Debug)]

@@ -4,6 +4,7 @@ use super::base::BaseSnapshot;
 use super::file_error;
 use super::replaced;
 use super::take::{check_vacant, create_beside, publish};
+use super::target::BackupTarget;
 use crate::error::CliError;
 use crate::storage::private_files::Unfinished;
 use falconer_log::snapshot::SnapshotFileEncoder;
@@ -12,20 +13,26 @@ use falconer_zookeeper::ZkTreeRecords;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Created before the tree is read, so that an unusable path is reported at once.
-pub(crate) struct NewBackupFile<'a> {
-    path: &'a Path,
+pub(crate) struct NewBackupFile {
+    path: PathBuf,
     overwrite: bool,
     unfinished: Unfinished,
     file: File,
 }
 
-impl<'a> NewBackupFile<'a> {
-    pub(crate) fn create(path: &'a Path, overwrite: bool) -> Result<NewBackupFile<'a>, CliError> {
-        check_vacant(path, overwrite)?;
-        let (unfinished, file) = create_beside(path)?;
+impl NewBackupFile {
+    pub(crate) fn create(name: &Path, overwrite: bool) -> Result<NewBackupFile, CliError> {
+        let BackupTarget::File(path) = BackupTarget::of(name)? else {
+            return Err(CliError::Usage(format!(
+                "{}: --to-backup needs a file, and cannot write to a stream",
+                name.display()
+            )));
+        };
+        check_vacant(&path, overwrite)?;
+        let (unfinished, file) = create_beside(&path)?;
         Ok(NewBackupFile {
             path,
             overwrite,
@@ -41,12 +48,12 @@ impl<'a> NewBackupFile<'a> {
         child_sets: &BTreeMap<Box<str>, u32>,
     ) -> Result<(), CliError> {
         self.encode(records, child_sets)
-            .map_err(file_error(self.path))?;
+            .map_err(file_error(&self.path))?;
         BaseSnapshot::open(self.unfinished.path())?.verify(|_| ())?;
         if self.overwrite {
-            replaced::keep_unless_continued(self.path, records.tree)?;
+            replaced::keep_unless_continued(&self.path, records.tree)?;
         }
-        publish(self.unfinished, self.path, self.overwrite)
+        publish(self.unfinished, &self.path, self.overwrite)
     }
 
     fn encode(

@@ -44,7 +44,8 @@ const CHOOSE_PROCEDURE: &str = "this server has peers, so choose how they get th
 pub struct Restore {
     #[command(flatten)]
     typed: TypedFlags,
-    /// A file written by `backup` or the console, or a directory written by `backup --follow`.
+    /// A file written by `backup` or the console, or a directory written by `backup --follow`. A
+    /// file may be compressed with gzip, and - is standard input.
     backup: PathBuf,
     /// Configuration file of the server whose data directory to create.
     config: Option<PathBuf>,

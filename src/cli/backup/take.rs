@@ -1,23 +1,26 @@
 //! `falconer backup`: saves the tree of a running server to a file, or continuously to a directory.
 //!
-//! A snapshot has every write that was acknowledged before the command started. It gets its final
-//! name only after it has been fsynced and verified.
+//! A snapshot has every write that was acknowledged before the command started. A file gets its
+//! final name only after it has been fsynced and verified.
 
 use super::admin_port::{DEFAULT_TIMEOUT, HttpArguments};
 use super::base::{BaseSnapshot, VerifiedBase};
 use super::file_error;
 use super::follow::{self, FollowOptions};
 use super::http_client::{AdminServer, HttpClient, save_body};
-use super::replaced;
 use super::source::{STATUS_TIMEOUT, confirm_current};
+use super::target::{BackupTarget, standard_output};
+use super::{pipe, replaced};
 use crate::error::CliError;
 use crate::output::{CommandOutput, OutputFormat};
 use crate::storage::private_files::{self, Unfinished};
 use crate::terminal::progress::ByteProgress;
 use crate::terminal::typed_flags::TypedFlags;
 use clap::Args;
+use falconer_client::blocking::http::ResponseBody;
 use falconer_runtime::logging::stderr_line;
 use std::fs::{self, File};
+use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -29,7 +32,7 @@ pub(super) const UNFINISHED: &str = "unfinished";
 pub struct Backup {
     #[command(flatten)]
     typed: TypedFlags,
-    /// File to write.
+    /// File or named pipe to write, or - for standard output.
     #[arg(value_name = "FILE", required_unless_present = "follow")]
     file: Option<PathBuf>,
     /// Replace an existing file once the new backup is complete. A backup of another ensemble or of
@@ -77,49 +80,83 @@ impl Backup {
         }
         match &self.follow {
             Some(dir) => follow::run(dir, http, reopen, &self.follow_options, out),
-            None => take(
-                &http,
-                self.file.as_ref().expect("clap requires FILE or --follow"),
-                self.overwrite,
-                self.allow_stale,
-                &mut out,
-            ),
+            None => {
+                let name = self.file.as_ref().expect("clap requires FILE or --follow");
+                self.take(&http, name, &mut out)
+            }
         }
     }
-}
 
-fn take(
-    http: &HttpClient,
-    file: &Path,
-    overwrite: bool,
-    allow_stale: bool,
-    out: &mut CommandOutput,
-) -> Result<(), CliError> {
-    check_vacant(file, overwrite)?;
-    let start = Instant::now();
-    let (downloaded, base, verified) = http.on_any_server(|server| {
-        if allow_stale {
-            return download(server, "/backup?stale=true", file, true);
+    fn take(
+        &self,
+        http: &HttpClient,
+        name: &Path,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        let target = BackupTarget::of(name)?;
+        let start = Instant::now();
+        let verified = match &target {
+            BackupTarget::File(file) => self.save_to_file(http, file)?,
+            BackupTarget::StandardOutput => self.save_to_stream(http, standard_output()?, name)?,
+            BackupTarget::Stream => {
+                let stream = File::options().write(true).open(name);
+                self.save_to_stream(http, stream.map_err(file_error(name))?, name)?
+            }
+        };
+
+        let mib = verified.bytes as f64 / f64::from(1 << 20);
+        let seconds = start.elapsed().as_secs_f64();
+        let nodes = verified.nodes;
+        let sessions = verified.sessions;
+        let zxid = verified.zxid;
+        let record = verified.record(name);
+        let line = format!(
+            "{}: {nodes} nodes and {sessions} sessions as of zxid {zxid}, {mib:.1} MiB in {seconds:.1} s, verified",
+            name.display()
+        );
+        match target {
+            BackupTarget::StandardOutput if out.json => writeln!(io::stderr(), "{record}")?,
+            BackupTarget::StandardOutput => stderr_line!("{line}"),
+            BackupTarget::File(_) | BackupTarget::Stream => out.result(&record, line)?,
+        }
+        Ok(())
+    }
+
+    fn save_to_file(&self, http: &HttpClient, file: &Path) -> Result<VerifiedBase, CliError> {
+        check_vacant(file, self.overwrite)?;
+        let (downloaded, base, verified) =
+            http.on_any_server(|server| download(self.request(server)?, file, true))?;
+        if self.overwrite {
+            replaced::keep_unless_older(file, &base)?;
+        }
+        publish(downloaded, file, self.overwrite)?;
+        Ok(verified)
+    }
+
+    fn save_to_stream(
+        &self,
+        http: &HttpClient,
+        mut stream: File,
+        name: &Path,
+    ) -> Result<VerifiedBase, CliError> {
+        if stream.is_terminal() {
+            return Err(CliError::Usage(
+                "a backup cannot be written to a terminal; name a file, or redirect the output"
+                    .into(),
+            ));
+        }
+        // No other server can take over once the first byte is written.
+        let body = http.on_any_server(|server| self.request(server))?;
+        pipe::copy(body, &mut stream, name)
+    }
+
+    fn request(&self, server: &AdminServer<'_>) -> Result<ResponseBody, CliError> {
+        if self.allow_stale {
+            return server.get("/backup?stale=true");
         }
         confirm_current(server).map_err(name_ways_forward)?;
-        download(server, "/backup", file, true)
-    })?;
-    if overwrite {
-        replaced::keep_unless_older(file, &base)?;
+        server.get("/backup")
     }
-    publish(downloaded, file, overwrite)?;
-    let mib = verified.bytes as f64 / f64::from(1 << 20);
-    let seconds = start.elapsed().as_secs_f64();
-    let nodes = verified.nodes;
-    let sessions = verified.sessions;
-    let zxid = verified.zxid;
-    out.result(
-        &verified.record(file),
-        format_args!(
-            "{}: {nodes} nodes and {sessions} sessions as of zxid {zxid}, {mib:.1} MiB in {seconds:.1} s, verified",
-            file.display()
-        ),
-    )
 }
 
 fn name_ways_forward(unconfirmed: CliError) -> CliError {
@@ -182,12 +219,10 @@ pub(super) fn sync_parent(path: &Path) -> Result<(), CliError> {
 
 /// Downloads, fsyncs and verifies a snapshot, under a unique name that starts with `target`.
 pub(super) fn download(
-    server: &AdminServer<'_>,
-    route: &str,
+    body: ResponseBody,
     target: &Path,
     show_progress: bool,
 ) -> Result<(Unfinished, BaseSnapshot, VerifiedBase), CliError> {
-    let body = server.get(route)?;
     let (unfinished, mut file) = create_beside(target)?;
     let mut progress = ByteProgress::new("saved", show_progress);
     save_body(body, &mut file, target, |bytes| progress.add(bytes))?;

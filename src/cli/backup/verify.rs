@@ -2,6 +2,8 @@
 //! loads every snapshot and replays every change.
 
 use super::archive::{BackupArchive, NOTHING_RESTORABLE};
+use super::base::BaseSnapshot;
+use super::input::{BackupInput, is_directory};
 use super::later_uploads;
 use super::moment::{PointInTime, utc};
 use crate::error::CliError;
@@ -12,15 +14,13 @@ use crate::terminal::progress::ByteProgress;
 use clap::Args;
 use falconer_wire::zxid::Zxid;
 use serde_json::json;
-use std::fs::File;
-use std::io::BufReader;
 use std::path::PathBuf;
 
 /// Verify a backup and show the time range that it can restore.
 #[derive(Args, Debug)]
 pub struct Verify {
     /// A file written by `backup`, the console or `dump --archive`, or a directory written by
-    /// `backup --follow`.
+    /// `backup --follow`. A file may be compressed with gzip, and - is standard input.
     backup: PathBuf,
     #[command(flatten)]
     format: OutputFormat,
@@ -30,9 +30,14 @@ impl Verify {
     pub(crate) fn run(&self) -> Result<(), CliError> {
         let mut out = CommandOutput::new(self.format.json, false);
         out.ignore_closed_pipe();
-        if self.backup.is_file() {
-            match FileFormat::of_file(&self.backup)? {
-                Some(FileFormat::Batches) => return self.check_subtree(&mut out),
+        let is_directory = is_directory(&self.backup);
+        let archive = if is_directory {
+            later_uploads::warn_about(&self.backup);
+            BackupArchive::open(&self.backup)?
+        } else {
+            let input = BackupInput::open(&self.backup)?;
+            match input.format {
+                Some(FileFormat::Batches) => return self.check_subtree(input, &mut out),
                 Some(FileFormat::JsonDump) => {
                     let why = "a JSON dump has no checksums to verify; use `dump --archive`";
                     return Err(CliError::Failed(format!(
@@ -40,11 +45,9 @@ impl Verify {
                         self.backup.display()
                     )));
                 }
-                _ => {}
+                _ => BackupArchive::of_file(&self.backup, BaseSnapshot::of(&self.backup, input)?),
             }
-        }
-        later_uploads::warn_about(&self.backup);
-        let archive = BackupArchive::open(&self.backup)?;
+        };
         let mut faults: Vec<String> = archive
             .unreadable
             .iter()
@@ -67,7 +70,7 @@ impl Verify {
                 out.result(&found.record(path), line)?;
             }
         }
-        let ranges = if self.backup.is_dir() {
+        let ranges = if is_directory {
             replay_all(&archive, &mut faults)?
         } else {
             Vec::new()
@@ -75,7 +78,7 @@ impl Verify {
         ranges.iter().try_for_each(|range| range.print(&mut out))?;
         match faults.join("\n") {
             faults if faults.is_empty() => Ok(()),
-            faults if self.backup.is_dir() => Err(CliError::Damaged(format!(
+            faults if is_directory => Err(CliError::Damaged(format!(
                 "{faults}\n{}",
                 describe(&ranges)
             ))),
@@ -84,11 +87,15 @@ impl Verify {
     }
 
     /// Verifies a file written by `dump --archive`.
-    fn check_subtree(&self, out: &mut CommandOutput) -> Result<(), CliError> {
+    fn check_subtree(
+        &self,
+        mut input: BackupInput,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
         let path = self.backup.display();
         let mut nodes = 0_u64;
         let mut data_bytes = 0;
-        let read = read_archive(&mut BufReader::new(File::open(&self.backup)?), |entry| {
+        let read = read_archive(&mut input.contents, |entry| {
             nodes += 1;
             data_bytes += entry.data.map_or(0, |data| data.len() as u64);
         });

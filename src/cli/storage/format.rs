@@ -1,10 +1,6 @@
 //! Recognises the files that commands accept, by their first bytes.
 
-use crate::error::CliError;
 use falconer_zookeeper::Compression;
-use std::fs::File;
-use std::io::Read;
-use std::path::Path;
 
 #[derive(Clone, Copy)]
 pub(crate) enum FileFormat {
@@ -27,13 +23,5 @@ impl FileFormat {
             }
             _ => FileFormat::ZooKeeperSnapshot(Compression::of_snapshot(start)?),
         })
-    }
-
-    pub(crate) fn of_file(path: &Path) -> Result<Option<FileFormat>, CliError> {
-        let mut start = Vec::new();
-        File::open(path)
-            .and_then(|file| file.take(4).read_to_end(&mut start))
-            .map_err(super::file_error(path))?;
-        Ok(FileFormat::of(&start))
     }
 }

@@ -18,14 +18,14 @@ pub fn describe(mut source: impl Read) -> Result<(u128, LogPosition), SnapshotFi
 }
 
 /// Verifies a snapshot and passes each chunk to `on_chunk`. The chunks are valid only if this
-/// returns `Ok`.
+/// succeeds, with the result of [`describe`].
 pub fn read(
     mut source: impl Read,
     mut on_chunk: impl FnMut(&[u8]),
-) -> Result<(), SnapshotFileError> {
+) -> Result<(u128, LogPosition), SnapshotFileError> {
     let mut end = [0; END_BYTES];
     read_exact(&mut source, &mut end)?;
-    describe(end.as_slice())?;
+    let description = describe(end.as_slice())?;
     let mut hash = Xxh3::new();
     let mut chunks = 0;
     let mut payload_bytes = 0;
@@ -38,7 +38,7 @@ pub fn read(
             read_exact(&mut source, rest)?;
             check_trailer(&end, chunks, payload_bytes, hash.digest128())?;
             return if matches!(source.read(&mut [0]), Ok(0)) {
-                Ok(())
+                Ok(description)
             } else {
                 Err(SnapshotFileError::Trailer)
             };

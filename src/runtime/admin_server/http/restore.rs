@@ -21,6 +21,7 @@ use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
 use falconer_wire::zxid::Zxid;
 use falconer_zookeeper as zookeeper;
+use falconer_zookeeper::Compression;
 use http_body_util::BodyExt;
 use std::borrow::Cow;
 use std::io::{self, Read};
@@ -278,33 +279,37 @@ impl<R: Read> Read for MemoryGuard<R> {
     }
 }
 
-/// Converts the upload to snapshot records. It is a backup file, a ZooKeeper snapshot, or already
-/// consists of records.
-fn read(
-    mut source: impl Read,
-    to: &mpsc::Sender<Vec<u8>>,
-    memory_bytes: u64,
-) -> Result<(), String> {
+/// Returns the first bytes of `source`, and a reader of all of it.
+fn peek(mut source: impl Read) -> Result<([u8; 4], impl Read), String> {
     let mut start = [0; 4];
     source
         .read_exact(&mut start)
         .map_err(|_| "the request body must be a snapshot".to_owned())?;
-    let mut source = start.chain(source);
+    Ok((start, io::Cursor::new(start).chain(source)))
+}
+
+/// Converts the upload to snapshot records. It is a backup file, a ZooKeeper snapshot, or already
+/// consists of records.
+fn read(source: impl Read, to: &mpsc::Sender<Vec<u8>>, memory_bytes: u64) -> Result<(), String> {
+    // Either kind of snapshot may be compressed.
+    let (start, source) = peek(source)?;
+    let compression = Compression::of_snapshot(&start).unwrap_or(Compression::None);
+    let (start, mut source) = peek(compression.open(source))?;
     // If the receiver is gone, it has already reported the error.
     let give = |piece: &[u8]| to.blocking_send(piece.to_vec()).map_err(|_| ());
     if start == *b"FSNP" {
         return falconer_log::snapshot::stream::read(source, |chunk| {
             give(chunk).unwrap_or_default()
         })
+        .map(drop)
         .map_err(|error| error.to_string());
     }
-    if let Some(compression) = zookeeper::Compression::of_snapshot(&start) {
-        let history =
-            zookeeper::read_snapshot(MemoryGuard::new(compression.open(source), memory_bytes))
-                .map_err(|damage| damage.to_string())
-                .and_then(|snapshot| {
-                    zookeeper::alone(snapshot).map_err(|failure| failure.to_string())
-                })?;
+    if compression != Compression::None || Compression::of_snapshot(&start).is_some() {
+        let history = zookeeper::read_snapshot(MemoryGuard::new(source, memory_bytes))
+            .map_err(|damage| damage.to_string())
+            .and_then(|snapshot| {
+                zookeeper::alone(snapshot).map_err(|failure| failure.to_string())
+            })?;
         // Only `give` can fail.
         let _ = zookeeper::ZkTreeRecords {
             tree: &history.tree,
