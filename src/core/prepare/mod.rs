@@ -21,6 +21,7 @@ use crate::acl::{self, AclError, AuthConfig, StoredAcl, perm};
 use crate::cost;
 use crate::keeper::WriteRules;
 use falconer_tree::owner::{NodeOwner, TTL_MS_MAX, is_session};
+use falconer_tree::replacement::PARTS;
 use falconer_tree::{AclId, QuotaRoot, TreeView, path as paths};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
@@ -242,6 +243,16 @@ impl Preparer {
         acl::is_owner(root.acl.list(context.state), context.ids)
     }
 
+    /// Reserves the nodes that stage a restore for operators. Any client could otherwise block a
+    /// restore, by taking the name or by deleting a part.
+    #[inline]
+    fn check_not_reserved(&self, context: &RequestContext<'_>, path: &str) -> Result<(), Code> {
+        if paths::is_within(path, PARTS) && !self.is_owner(context) {
+            return Err(Code::NO_AUTH);
+        }
+        Ok(())
+    }
+
     #[inline]
     fn fix_acl(
         &mut self,
@@ -393,6 +404,7 @@ impl Preparer {
         if !self.config.rules.is_valid_path(&path) {
             return Err(Code::BAD_ARGUMENTS);
         }
+        self.check_not_reserved(context, &path)?;
         let key = self.overlay.key(&path);
         let has_same_name = !create.mode.is_sequential()
             || found
@@ -513,6 +525,7 @@ impl Preparer {
             .view_keyed(context, parent_key, found.parent)
             .ok_or_else(|| fail(Code::NO_NODE))?;
         self.require(context, &parent, perm::DELETE).map_err(fail)?;
+        self.check_not_reserved(context, path).map_err(fail)?;
         Ok([
             (parent_key, parent),
             (
@@ -641,6 +654,7 @@ impl Preparer {
         }
         let mut acl = self.fix_acl(context, acl)?;
         let mut node = self.existing(context, path, perm::ADMIN)?;
+        self.check_not_reserved(context, path)?;
         node.aversion = check_version(node.aversion, version)?;
         if path == paths::ROOT
             && !self.is_owner(context)

@@ -390,6 +390,7 @@ impl Model {
                 }
                 let acl = self.shared(access::stored(acl, requester.ids)?);
                 let mut node = self.existing(requester, path, access::ADMIN)?;
+                check_not_reserved(requester, path)?;
                 node.stat.aversion = next(node.stat.aversion, *version)?;
                 let previous_acl = std::mem::replace(&mut node.acl, acl.clone());
                 let path = Rc::<str>::from(path.as_str());
@@ -473,6 +474,7 @@ impl Model {
         if !valid(&path) {
             return Err(Code::BAD_ARGUMENTS);
         }
+        check_not_reserved(requester, &path)?;
         if self.now(&path).is_some() {
             return Err(Code::NODE_EXISTS);
         }
@@ -569,6 +571,7 @@ impl Model {
         if !permits(&above.acl, requester.ids, access::DELETE) {
             return Err(Code::NO_AUTH);
         }
+        check_not_reserved(requester, path)?;
         self.now(path).ok_or(Code::NO_NODE)
     }
 
@@ -626,4 +629,13 @@ fn owner(session: i64, op: i32, mode: CreateMode, ttl_ms: i64) -> Result<i64, Co
         CreateMode::Ttl | CreateMode::TtlSequential => Ok(TTL_MARK | ttl_ms),
         _ => Ok(0),
     }
+}
+
+/// Only an operator may touch the nodes that stage a restore.
+fn check_not_reserved(requester: ModelRequestContext<'_>, path: &str) -> Result<(), Code> {
+    let is_reserved = path == "/zookeeper/restore" || path.starts_with("/zookeeper/restore/");
+    if is_reserved && !access::is_super(requester.ids) {
+        return Err(Code::NO_AUTH);
+    }
+    Ok(())
 }

@@ -135,6 +135,34 @@ fn a_malformed_snapshot_changes_nothing() {
 }
 
 #[test]
+fn only_an_operator_can_touch_the_staged_nodes() {
+    let mut server = guarded();
+    let stranger = server.session(0);
+    let operator = server.session(1);
+    let squat = create_as(PARTS, CreateMode::Ephemeral);
+    assert_eq!(server.err(stranger, &squat), Code::NO_AUTH);
+    let similar = create("/zookeeper/restored");
+    assert_eq!(server.err(stranger, &similar), Code::OK);
+
+    become_super(&mut server, operator);
+    let records = snapshot(&server);
+    upload(&mut server, operator, &records, 1000);
+    let delete_part = Request::Delete {
+        path: "/zookeeper/restore/0000000000".into(),
+        version: -1,
+    };
+    let set_acl = Request::SetAcl {
+        path: PARTS.into(),
+        acl: OPEN_ACL,
+        version: -1,
+    };
+    for request in &[create("/zookeeper/restore/x"), delete_part, set_acl] {
+        assert_eq!(server.err(stranger, request), Code::NO_AUTH);
+    }
+    assert_eq!(server.err(operator, &REPLACE), Code::OK);
+}
+
+#[test]
 fn a_disabled_restore_is_denied_even_to_the_super_user() {
     let mut server = guarded_with(false);
     let client = server.session(0);
