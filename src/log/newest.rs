@@ -44,7 +44,7 @@ pub fn record_for(
 }
 
 /// Returns the record that no segment after `generation` holds a frame.
-fn record(superblock: &Superblock, generation: u64) -> AlignedBuf {
+pub fn record(superblock: &Superblock, generation: u64) -> AlignedBuf {
     let mut block = AlignedBuf::with_capacity(BLOCK_BYTES);
     block[0..4].copy_from_slice(b"FNEW");
     block[4..8].copy_from_slice(&superblock.boot.to_le_bytes());

@@ -385,10 +385,51 @@ fn inspect_with<D: Disk>(
 ) -> Result<RecoveredLog, RecoveryError> {
     let slots = SegmentSlots::read(disk, &superblock)?;
     let has_gap = !slots.run.is_empty() && slots.reaching(superblock.snapshot_zxid()).is_none();
+    // A missing segment counts as released, and stays so if a start that has recreated it fails.
+    let lacks_segment = has_gap && !slots.released.is_empty();
+    let from_unnamed = || inspect_from_unnamed_snapshot(disk, superblock, spare, slots.clone());
+    if lacks_segment && let Some(found) = from_unnamed() {
+        return Ok(found);
+    }
     if has_gap && let Some(error) = slots.missing_file_error(disk, &superblock) {
         return Err(error);
     }
-    inspect_slots(disk, (superblock, spare), slots, loading, older_scanned_max)
+    let found = inspect_slots(
+        disk,
+        (superblock, spare),
+        slots.clone(),
+        loading,
+        older_scanned_max,
+    );
+    match &found {
+        Err(RecoveryError::Snapshot {
+            bad: SnapshotFileError::Missing,
+            ..
+        }) => from_unnamed().map_or(found, Ok),
+        _ => found,
+    }
+}
+
+/// A server replaces a deleted file with a snapshot, and may end before the superblock names it.
+/// Returns the state from such a snapshot, if it is complete and the log continues it.
+fn inspect_from_unnamed_snapshot<D: Disk>(
+    disk: &D,
+    superblock: Superblock,
+    spare: usize,
+    slots: SegmentSlots,
+) -> Option<RecoveredLog> {
+    let newest = SnapshotFiles::list(disk, &superblock).ok()?.zxids.pop()?;
+    slots.reaching(newest)?;
+    let assumed = Superblock {
+        snapshot: Some(verify(disk, &superblock, newest).ok()?),
+        ..superblock
+    };
+    let found = inspect_slots(disk, (assumed, spare), slots, None, 0).ok()?;
+    // The next superblock must be the successor of the one on disk.
+    Some(RecoveredLog {
+        superblock,
+        ..found
+    })
 }
 
 /// The part of [`inspect_with`] that follows the choice of the segments.

@@ -16,6 +16,7 @@ use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
 
 /// The classification of all slots by their headers.
+#[derive(Clone)]
 pub(super) struct SegmentSlots {
     /// The longest chain of consecutive segments that leads to the end of the log, oldest first.
     pub run: Vec<SegmentHeader>,

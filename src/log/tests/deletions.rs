@@ -8,7 +8,7 @@ use crate::salvage::salvage;
 use crate::segment::{file_name, slot_of};
 use crate::superblock;
 use crate::testing::disk::SimDisk;
-use crate::testing::log_model::{CLUSTER, FORMAT, LogModel, LogTestServer};
+use crate::testing::log_model::{CLUSTER, FORMAT, LogModel, LogTestServer, write_snapshot};
 use falconer_wire::limits::BLOCK_BYTES;
 
 const AGES: [u32; 4] = [4, 30, 70, 140];
@@ -178,5 +178,32 @@ fn a_running_server_replaces_any_files_and_a_crash_meanwhile_hides_no_loss() {
             disk.power_on_worst();
             assert_eq!(model.check(&disk, &open(&disk).unwrap()), model.acked);
         }
+    }
+}
+
+#[test]
+fn a_complete_snapshot_replaces_deleted_files_before_the_superblock_names_it() {
+    let cases = AGES.map(|steps| (steps, "log."));
+    for (steps, prefix) in cases.into_iter().chain([(AGES[3], "snapshot.")]) {
+        let disk = SimDisk::new(1);
+        let mut model = LogModel::default();
+        let mut server = running(&disk, &mut model, steps);
+        for name in disk.list().unwrap() {
+            if name.starts_with(prefix) {
+                disk.remove(&name).unwrap();
+            }
+        }
+        assert!(server.check_files(&mut model).unwrap());
+        assert!(inspect(&disk).is_err());
+
+        let pointer = write_snapshot(&disk, model.tail()).unwrap();
+        let torn = disk.fork();
+        torn.overwrite(&pointer.file_name(), pointer.bytes - 8, &[1; 8]);
+        assert!(inspect(&torn).is_err());
+
+        disk.power_on_worst();
+        assert_ne!(inspect(&disk).unwrap().superblock.snapshot, Some(pointer));
+        assert_eq!(model.check(&disk, &open(&disk).unwrap()), model.acked);
+        assert_eq!(inspect(&disk).unwrap().superblock.snapshot, Some(pointer));
     }
 }

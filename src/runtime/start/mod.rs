@@ -61,6 +61,9 @@ const RESOLVE_EVERY: Duration = Duration::from_millis(500);
 /// Maximum wait at shutdown for client responses and then for the log's durability marker. No
 /// acknowledged write depends on the marker.
 const STOP_WAIT: Duration = Duration::from_millis(pipeline::ANSWERS_MS + 700);
+/// Maximum wait at shutdown for the replacement of deleted files. With the other two waits, it stays
+/// below the 10 s after which the systemd unit and container runtimes kill the server.
+const REPAIR_WAIT: Duration = Duration::from_secs(5);
 /// Maximum wait at shutdown for the last check of the data files.
 const LAST_CHECK_WAIT: Duration = Duration::from_secs(1);
 
@@ -679,7 +682,7 @@ impl RunningServer {
     /// Shuts down: stops accepting clients, transfers leadership, sends outstanding responses,
     /// closes connections, marks the log as complete and joins the threads.
     fn stop(self) {
-        self.disk.begin_stopping();
+        self.disk.begin_stopping(REPAIR_WAIT);
         readiness::notify("STOPPING=1");
         self.listeners.shut();
         self.server.post_pipeline(PipelineMessage::Stop);

@@ -33,8 +33,8 @@ pub(super) struct LogWriter {
     last_write: Option<(Arc<OpenSegment>, u64)>,
     /// The number of ring operations that the write in flight still waits for.
     pending: u32,
-    /// Whether one of them writes the record of the newest segment.
-    is_recording: bool,
+    /// The record of the newest segment, if one of them writes it.
+    record_file: Option<Arc<File>>,
     /// The gravest error of the others.
     error: Option<Errno>,
     last_started: Instant,
@@ -47,7 +47,7 @@ impl LogWriter {
             disk,
             last_write: None,
             pending: 0,
-            is_recording: false,
+            record_file: None,
             error: None,
             last_started: Instant::now(),
             last_bytes: 0,
@@ -88,10 +88,10 @@ impl LogWriter {
             && let Some(file) = self.disk.newest_record()
         {
             let record = Arc::new(record);
-            lock_for_ring(file, newest::FILE_NAME);
-            self.is_recording = true;
+            lock_for_ring(&file, newest::FILE_NAME);
             self.pending += 1;
-            submit(ring, op.0, durably(file, 0), LogWriteBuffer::Block(record));
+            submit(ring, op.0, durably(&file, 0), LogWriteBuffer::Block(record));
+            self.record_file = Some(file);
         }
 
         self.pending += 1;
@@ -132,10 +132,8 @@ impl LogWriter {
             }
             self.pending -= 1;
             if self.pending == 0 {
-                if std::mem::take(&mut self.is_recording)
-                    && let Some(file) = self.disk.newest_record()
-                {
-                    unlock_after_ring(file);
+                if let Some(file) = self.record_file.take() {
+                    unlock_after_ring(&file);
                 }
                 self.disk.on_log_written(self.last_bytes, self.last_started);
                 if let (Some((segment, offset)), None) = (&self.last_write, self.error) {

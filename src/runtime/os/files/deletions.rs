@@ -11,14 +11,16 @@ use falconer_log::recovery::RecoveredLog;
 use falconer_log::superblock::{self, Superblock};
 use falconer_log::{newest, segment};
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// Long enough for an operator to see the work of a nightly job.
 const REPORTED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
+/// On a full disk only a snapshot can free a segment, so it does not wait for one any longer.
+const REPLACEMENT_WAIT: Duration = Duration::from_secs(2);
+const REPLACEMENT_CHECK_EVERY: Duration = Duration::from_millis(5);
 
 /// What other programs have done to the directories.
 #[derive(Clone, Default)]
@@ -37,7 +39,6 @@ pub(super) struct DeletionWatch {
     state: Mutex<WatchState>,
     /// The pipeline has yet to take [`WatchState::missing`].
     has_news: AtomicBool,
-    newest_record: OnceLock<File>,
 }
 
 #[derive(Default)]
@@ -62,15 +63,7 @@ impl FileDisk {
         }
         self.on_durable(recovered.tail.zxid);
 
-        match newest::begin_run(self, &recovered.superblock, recovered.last_segment()) {
-            Ok(file) => _ = self.deletions.newest_record.set(file.0),
-            Err(error) => {
-                // A failed write may still have left a valid record, which would go stale.
-                let _ = self.remove(newest::FILE_NAME);
-                let path = self.path(newest::FILE_NAME);
-                tracing::warn!(%path, %error, "cannot write this file; the next start needs every log segment");
-            }
-        }
+        self.begin_newest_record(recovered);
         for name in recovered.missing_segments() {
             self.note_deletion(name);
         }
@@ -91,11 +84,6 @@ impl FileDisk {
 
     pub(super) fn expected_superblock(&self) -> Option<Superblock> {
         self.watch_state().expected
-    }
-
-    /// Returns the file that must record each new segment. See [`newest`].
-    pub(crate) fn newest_record(&self) -> Option<&File> {
-        self.deletions.newest_record.get()
     }
 
     /// Returns the result of each check that has found missing files, once. Does not block.
@@ -122,10 +110,14 @@ impl FileDisk {
                 self.note_deletion(name);
             }
 
+            // A stop must know of the repair as soon as the record exists.
+            self.watch_state().missing = missing;
+
             // This comes before the repair, which can end the process with a disk error.
             self.update_acknowledged_record(&expected, has_missing || !displaced.is_empty());
-
-            self.watch_state().missing = missing;
+            if has_missing {
+                self.replace_newest_record(&expected);
+            }
             self.deletions
                 .has_news
                 .store(has_missing, Ordering::Release);
@@ -152,20 +144,63 @@ impl FileDisk {
             segment.check_contents();
         }
 
-        // Unlike this disk, a read-only one does not wait for a free descriptor.
-        let Some(path) = self.data_dir().location() else {
-            return;
-        };
-        if let Ok(Some((found, _))) = Superblock::read(&ReadOnlyDisk::new(&path, &path))
+        if let Some(found) = self.superblock_on_disk()
             && found.sequence < expected.sequence
         {
             self.watch_state().overwritten_sequence = Some(expected.sequence);
         }
     }
 
+    fn superblock_on_disk(&self) -> Option<Superblock> {
+        // Unlike this disk, a read-only one does not wait for a free descriptor.
+        let path = self.data_dir().location()?;
+        let (found, _) = Superblock::read(&ReadOnlyDisk::new(&path, &path)).ok()??;
+        Some(found)
+    }
+
+    /// Call before a snapshot is written. During a repair, other threads replace these two files at
+    /// the same time, and a start needs them as soon as the snapshot is complete.
+    pub(super) fn wait_for_superblock_and_segment(&self) {
+        let has_segment = || {
+            self.newest_segment().is_none_or(|newest| {
+                !self.is_replaced(&newest) && newest.has_header().unwrap_or(false)
+            })
+        };
+        let deadline = Instant::now() + REPLACEMENT_WAIT;
+        while self.is_replacing_files() && Instant::now() < deadline {
+            if has_segment() && self.superblock_on_disk().is_some() {
+                return;
+            }
+            std::thread::sleep(REPLACEMENT_CHECK_EVERY);
+        }
+    }
+
     /// Returns whether the last check has found files missing, or a path that leads elsewhere.
     pub(super) fn has_noticed_change(&self) -> bool {
-        !self.watch_state().missing.names().is_empty() || self.displaced.has_any()
+        self.is_replacing_files() || self.displaced.has_any()
+    }
+
+    /// Returns whether the last check has found files missing.
+    fn is_replacing_files(&self) -> bool {
+        !self.watch_state().missing.names().is_empty()
+    }
+
+    /// Returns whether the next start may need a file that the last check has found missing. The
+    /// obsolete segments are replaced last, and slowly.
+    pub(super) fn lacks_needed_files(&self) -> bool {
+        let missing = self.watch_state().missing.names();
+        let (Some(expected), Some(newest)) = (self.expected_superblock(), self.newest_segment())
+        else {
+            return !missing.is_empty();
+        };
+        let snapshot_zxid = expected.snapshot.map(|snapshot| snapshot.position.zxid);
+        let needs_only_newest = snapshot_zxid.unwrap_or_default() >= newest.header.base.zxid
+            && self.log().get().contains(newest::FILE_NAME);
+        let is_obsolete = |name: &String| {
+            needs_only_newest
+                && segment::slot_of(name).is_some_and(|slot| slot != newest.header.slot)
+        };
+        !missing.iter().all(is_obsolete)
     }
 
     /// Returns whether the superblock or the newest segment exists, but is not the one last written.

@@ -17,6 +17,7 @@ mod displacement;
 mod error;
 mod flaws;
 mod locked;
+mod newest_record;
 mod pacing;
 mod quarantine;
 mod read_only;
@@ -42,7 +43,7 @@ use deletions::DeletionWatch;
 use displacement::DisplacedPaths;
 use error::{errno, io_error_at};
 use falconer_log::disk::{Disk, Errno};
-use falconer_log::{is_in_log_dir, segment, superblock};
+use falconer_log::{is_in_log_dir, segment, snapshot, superblock};
 use locked::LockedDirectory;
 use pacing::WritePacer;
 use reserve::DiskReserve;
@@ -243,6 +244,9 @@ impl Disk for FileDisk {
 
     fn create(&self, name: &str) -> Result<DataFile, Errno> {
         self.remove(name)?;
+        if snapshot::zxid_of(name).is_some() {
+            self.wait_for_superblock_and_segment();
+        }
         let role = role_of(name);
         // The last update goes where it would have gone if the deletion had come just after it.
         if role == FileRole::Superblock && self.ignores_changes() {

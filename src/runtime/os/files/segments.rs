@@ -89,8 +89,11 @@ impl OpenSegment {
             offset += frame.frame_bytes();
         }
 
-        let header = SegmentHeader::decode(&self.read_block(0)?);
-        Ok(header == Some(self.header) && self.read_frame(last)?.is_some())
+        Ok(self.has_header()? && self.read_frame(last)?.is_some())
+    }
+
+    pub(super) fn has_header(&self) -> io::Result<bool> {
+        Ok(SegmentHeader::decode(&self.read_block(0)?) == Some(self.header))
     }
 
     fn read_frame(&self, offset: u64) -> io::Result<Option<LocalHeader>> {
@@ -126,11 +129,21 @@ impl OpenSegment {
 pub(super) struct OpenSegments(Mutex<SegmentFiles>);
 
 #[derive(Default)]
-struct SegmentFiles {
+pub(super) struct SegmentFiles {
+    /// The file `newest-segment`.
+    pub record: Option<Arc<File>>,
     newest: Option<Arc<OpenSegment>>,
     /// Those before it, until a later one gets a frame. An idle log starts segments without frames
     /// while it replaces missing files.
     earlier: Vec<Arc<OpenSegment>>,
+}
+
+impl SegmentFiles {
+    /// Returns the generation of the newest segment, or 0 if there is none.
+    pub(super) fn generation(&self) -> u64 {
+        let newest = self.newest.as_ref();
+        newest.map_or(0, |newest| newest.header.generation)
+    }
 }
 
 impl FileDisk {
@@ -220,7 +233,7 @@ impl FileDisk {
         created.map_err(errno)
     }
 
-    fn segment_files(&self) -> MutexGuard<'_, SegmentFiles> {
+    pub(super) fn segment_files(&self) -> MutexGuard<'_, SegmentFiles> {
         self.segments.0.lock().expect("lock is not poisoned")
     }
 }

@@ -12,11 +12,24 @@ use falconer_log::disk::Disk;
 use falconer_log::is_data_file;
 use falconer_log::superblock::{self, Superblock};
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+const REPAIR_CHECK_EVERY: Duration = Duration::from_millis(100);
 
 impl FileDisk {
-    /// Call as soon as the server begins to stop.
-    pub(crate) fn begin_stopping(&self) {
-        // A repair that has begun goes on, and its record must cover the last writes.
+    /// Call as soon as the server is told to stop. If it is replacing files, its memory may hold the
+    /// only copy of the data, so this waits up to `wait` until the next start needs no missing file.
+    pub(crate) fn begin_stopping(&self, wait: Duration) {
+        let deadline = Instant::now() + wait;
+        if self.lacks_needed_files() {
+            tracing::info!("replacing the missing data files before stopping");
+        }
+        while self.lacks_needed_files() && Instant::now() < deadline {
+            std::thread::sleep(REPAIR_CHECK_EVERY);
+            self.wait_for_file_check();
+        }
+
+        // A repair that is unfinished goes on, and its record must cover the last writes.
         self.ignores_changes
             .store(!self.has_noticed_change(), Ordering::Release);
     }
@@ -41,7 +54,7 @@ impl FileDisk {
 
         self.ignores_changes.store(false, Ordering::Release);
         let missing = self.check_files().missing;
-        if !missing.is_empty() {
+        if self.lacks_needed_files() {
             tracing::error!(
                 files = missing.join(", "),
                 "stopping before the missing data files are replaced; put them back, or see \
