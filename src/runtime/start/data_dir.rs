@@ -52,11 +52,17 @@ pub(super) fn recover(
         inspected = repair::accept_repairable(disk, inspected);
     }
     let records = disk.acknowledged_records();
-    let verdict = Evidence::gather(disk, inspected.as_ref(), records, peers).verdict();
+    let mut verdict = Evidence::gather(disk, inspected.as_ref(), records, peers).verdict();
+
+    // With a wrong id a server finds no leader, so the operator can still correct it.
+    let id_check = check_server_id(config, superblock.as_ref());
+    if verdict == Verdict::Use && id_check.is_err() && inspected.as_ref().is_ok_and(is_pristine) {
+        verdict = Verdict::Discard;
+    }
 
     // A package starts its server once, without the id that the operator gives it later.
     if verdict != Verdict::Discard {
-        check_server_id(config, superblock.as_ref())?;
+        id_check?;
     }
     check_other_data(disk, config, &inspected)?;
 
@@ -83,7 +89,8 @@ pub(super) fn recover(
                 offset: 0,
                 errno,
             })?;
-            let mut fresh = format(disk, config, is_new)?;
+            let was_new = superblock.is_some_and(|old| old.bootstraps && !old.member);
+            let mut fresh = format(disk, config, is_new || was_new)?;
             // Clients have seen the zxids of the discarded epochs, and accept no lower ones.
             fresh.superblock.promised_epoch = superblock.map_or(0, |old| old.promised_epoch);
             return Ok(fresh);
@@ -113,6 +120,16 @@ pub(super) fn recover(
         .promised_epoch
         .max(recovered.tail.zxid.epoch());
     Ok(recovered)
+}
+
+/// Returns whether a server has created the directory empty, and has had neither a leader nor a write
+/// since.
+fn is_pristine(found: &RecoveredLog) -> bool {
+    let superblock = &found.superblock;
+    // A restore, import, takeover or rebuild sets the log floor, and so does joining an ensemble.
+    let is_as_formatted = found.is_empty() && superblock.log_floor == 0 && !superblock.after_damage;
+    // The promises of a disk count only once it is a member.
+    is_as_formatted && !superblock.member && !superblock.has_seen_peers()
 }
 
 fn peers_of(config: &Settings, superblock: Option<&Superblock>) -> Peers {
