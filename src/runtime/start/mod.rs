@@ -617,6 +617,10 @@ impl RunningServer {
             // clients.
             memory::stop_prefaulting();
         }
+        // A standalone server has no peer that could know of a later write.
+        if !self.standalone {
+            self.disk.settle_suspicion(&recovered);
+        }
         data_dir::begin_run(&self.disk, &recovered)?;
         self.disk
             .begin_serving(self.server.plan.disk_reserve_bytes)?;
@@ -666,6 +670,8 @@ impl RunningServer {
         audit_event(&self.server, "serverStart", "success");
         if self.standalone {
             self.accept_clients()?;
+        } else {
+            self.disk.lift_suspicion();
         }
         tracing::info!(elapsed_ms = self.server.now().ms, "server started");
         logging::announce(format_args!("serving clients on {}", self.listeners));

@@ -185,9 +185,9 @@ def test_two_copies_elect_a_leader_after_the_step_that_the_status_names():
             server.spawn()
 
         for server in survivors:
-            segment = server.data_dir / "log.0000"
-            drills.wait_for_status(server, f"run `touch` on {segment}")
-            segment.touch()
+            consent = server.data_dir / "accept-copy"
+            drills.wait_for_status(server, f"run `touch` on {consent}")
+            consent.touch()
         for server in survivors:
             server.terminate()
             server.spawn()

@@ -17,9 +17,7 @@ use crate::records;
 use falconer_log::superblock::Superblock;
 use falconer_log::verdict::AcknowledgedRecord;
 use falconer_wire::zxid::Zxid;
-use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -45,19 +43,7 @@ fn write(record: &AcknowledgedRecord) -> io::Result<()> {
     if let Some(path) = &record.data_dir {
         text += &format!("path {}\n", path.display());
     }
-
-    // Overwritten in place, so that a crash cannot leave an earlier record empty.
-    let file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .custom_flags(libc::O_NOFOLLOW)
-        .open(&record.file)?;
-    file.write_all_at(text.as_bytes(), 0)?;
-    file.set_len(text.len() as u64)?;
-    file.sync_data()?;
-    File::open(record.file.parent().expect("the path is absolute"))?.sync_all()
+    records::write(&record.file, &text)
 }
 
 /// Returns the places of the record for the data directory `configured`, from the inside out.
@@ -84,19 +70,16 @@ impl FileDisk {
         self.acknowledged.durable.store(zxid.0, Ordering::Relaxed);
     }
 
+    pub(super) fn durable(&self) -> Zxid {
+        Zxid(self.acknowledged.durable.load(Ordering::Relaxed))
+    }
+
     /// Returns the records that earlier runs have left for this data directory.
     pub(crate) fn acknowledged_records(&self) -> Vec<AcknowledgedRecord> {
-        // Another user must not prevent the start with a file in a shared directory such as /tmp.
         let configured = self.data.configured();
-        let dir_owner = configured.metadata().map_or(0, |metadata| metadata.uid());
-        let owners = [dir_owner, rustix::process::geteuid().as_raw()];
-        let is_trusted = |file: &PathBuf| {
-            file.symlink_metadata()
-                .is_ok_and(|metadata| metadata.is_file() && owners.contains(&metadata.uid()))
-        };
         places(configured)
             .chain(records::second_place(configured, NAME))
-            .filter(is_trusted)
+            .filter(|file| records::is_trusted(file, configured))
             .filter_map(read)
             .collect()
     }
@@ -157,7 +140,7 @@ impl FileDisk {
                 .filter(|_| !records::is_writable(&usual))
                 .unwrap_or(usual),
             disk_id: own.disk_id,
-            zxid: Zxid(self.acknowledged.durable.load(Ordering::Relaxed)),
+            zxid: self.durable(),
             data_dir: in_use.location().filter(|_| is_displaced),
         })
     }

@@ -17,16 +17,6 @@ impl FileDisk {
         }
     }
 
-    /// Returns the path of the segment with the last record, if it was created after its last
-    /// modification, as `cp -a` leaves a file. Call before this run writes to the log.
-    pub(crate) fn copied_segment(&self, found: &RecoveredLog) -> Option<String> {
-        let name = found.segment_of_tail()?;
-        let metadata = self.open_file(&name).ok()?.metadata().ok()?;
-        // Not every file system keeps a birth time.
-        let is_copy = metadata.created().ok()? > metadata.modified().ok()?;
-        is_copy.then(|| self.path(&name))
-    }
-
     pub fn describe_flaw(&self, flaw: &Flaw) -> String {
         let (data_dir, log_dir) = self.dirs();
         let (data_dir, log_dir) = (data_dir.display(), log_dir.display());

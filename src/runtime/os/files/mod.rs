@@ -11,6 +11,7 @@
 
 mod acknowledged;
 mod checks;
+mod copies;
 mod deletions;
 mod directory;
 mod displacement;
@@ -26,6 +27,7 @@ mod reserve;
 mod segments;
 mod shortage;
 mod shutdown;
+mod stop_record;
 mod watcher;
 mod write_locks;
 
@@ -73,6 +75,8 @@ pub struct FileDisk {
     deletions: DeletionWatch,
     displaced: DisplacedPaths,
     acknowledged: AcknowledgedWrites,
+    /// Whether this run leaves a [`stop_record`].
+    records_stop: AtomicBool,
     /// See [`shutdown`].
     ignores_changes: AtomicBool,
     /// Set once the server runs.
@@ -129,6 +133,7 @@ impl FileDisk {
             deletions: DeletionWatch::default(),
             displaced: DisplacedPaths::default(),
             acknowledged: AcknowledgedWrites::default(),
+            records_stop: AtomicBool::new(false),
             ignores_changes: AtomicBool::new(false),
             watcher: OnceLock::new(),
             pacer: WritePacer::new(),

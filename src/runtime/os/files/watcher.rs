@@ -53,7 +53,8 @@ fn watch(disk: &Weak<FileDisk>, result: &Mutex<FileChanges>, asked: &mpsc::Recei
     let mut contents_due = Instant::now();
     while let Some(disk) = disk.upgrade() {
         if requests.iter().any(|request| request.is_last) {
-            return disk.check_before_exit();
+            disk.check_before_exit();
+            return disk.write_stop_record();
         }
 
         // This reads from the disk, so requests do not make it more frequent.
