@@ -258,6 +258,7 @@ def the_server_has_no_complaint_about_its_package():
 
 def purging_removes_the_records():
     (RECORDS / "stale.members").touch()
+    (RECORDS / "stale.stopped").touch()
     shell("dpkg --purge falconer")
     assert not RECORDS.exists()
 
