@@ -4,6 +4,7 @@
 //! <zxid>.base      snapshot of the tree after that transaction (docs/internals/data-files.md)
 //! <zxid>.changes   the batches after that transaction in wire format, up to the start of the next file
 //! coverage.json    the periods during which the backup was complete
+//! keep             how far back a restore must be able to go
 //! ```
 //! Each batch carries the hash of its predecessor, which exposes missing, corrupt and foreign
 //! batches. The state at a point in time is returned only if the backup proves it: a point before
@@ -13,6 +14,7 @@
 
 use super::base::BaseSnapshot;
 use super::coverage::Coverage;
+use super::input::is_directory;
 use super::moment::{PointInTime, utc};
 use super::replay::{BackupReplay, BatchReader, ChangesFile};
 use super::{damaged, file_error};
@@ -64,6 +66,12 @@ fn numbered(dir: &Path, ending: &str) -> io::Result<Vec<(Zxid, PathBuf)>> {
     Ok(found)
 }
 
+/// Returns whether `path` is named like a data file of a continuous backup.
+pub(super) fn is_backup_file(path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|kind| kind == "base" || kind == "changes")
+}
+
 pub(super) fn base_name(zxid: Zxid) -> String {
     format!("{zxid:016x}.base")
 }
@@ -74,16 +82,8 @@ pub(super) fn changes_name(zxid: Zxid) -> String {
 
 impl BackupArchive {
     pub(super) fn open(path: &Path) -> Result<BackupArchive, CliError> {
-        if std::fs::metadata(path).map_err(file_error(path))?.is_file() {
-            let bases = vec![BaseSnapshot::open(path)?];
-            let coverage = Some(Coverage::default());
-            return Ok(BackupArchive {
-                path: path.into(),
-                bases,
-                unreadable: Vec::new(),
-                changes: Vec::new(),
-                coverage,
-            });
+        if !is_directory(path) {
+            return Ok(BackupArchive::of_file(path, BaseSnapshot::open(path)?));
         }
         // A running backup updates the coverage last, so it must be read first.
         let coverage = Some(Coverage::read(path));
@@ -139,6 +139,16 @@ impl BackupArchive {
             changes,
             coverage,
         })
+    }
+
+    pub(super) fn of_file(path: &Path, base: BaseSnapshot) -> BackupArchive {
+        BackupArchive {
+            path: path.into(),
+            bases: vec![base],
+            unreadable: Vec::new(),
+            changes: Vec::new(),
+            coverage: Some(Coverage::default()),
+        }
     }
 
     /// Wraps the log that was downloaded from a running server, and the snapshot at which it

@@ -20,6 +20,7 @@ use clap::Args;
 use falconer_admin::status::ServerStatus;
 use falconer_runtime::logging::stderr_line;
 use falconer_wire::batch::LogPosition;
+use falconer_wire::zxid::Zxid;
 use serde_json::json;
 use std::fs::{self, File};
 use std::io::{BufReader, Write};
@@ -40,15 +41,15 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// Options that apply only with `--follow`.
 #[derive(Args, Debug)]
 pub(super) struct FollowOptions {
-    /// With --follow: how far back a restore must be able to go.
+    /// With --follow: how far back a restore must be able to go. The directory remembers it.
+    /// Default for a new directory: 7d.
     #[arg(
         long,
         value_name = "TIME",
-        default_value = "7d",
         value_parser = humantime::parse_duration,
         conflicts_with = "file"
     )]
-    keep: Duration,
+    keep: Option<Duration>,
     /// With --follow: interval between full snapshots. A restore replays the transactions since the
     /// last one.
     #[arg(
@@ -175,13 +176,14 @@ impl ContinuousBackup {
             coverage = Coverage::default();
             coverage.start_range(range);
         }
-        let mut source = BackupSource::new(http, BackupArchive::open(dir.path())?.newest().cluster);
+        let archive = BackupArchive::open(dir.path())?;
+        let mut source = BackupSource::new(http, archive.newest().cluster);
 
         // Comes before any write, because the disk may be full. The backup of another ensemble may be
         // all that is left of it.
-        let mut retention = Retention::new(options.keep);
+        let mut retention = Retention::open(&archive, options.keep);
         if source.is_own_backup() {
-            retention.prune(&dir, &mut coverage, &mut out)?;
+            retention.apply(&dir, &mut coverage, &mut out)?;
         }
         let changes = ChangesWriter::resume(&dir, &BackupArchive::open(dir.path())?)?;
         let shown = dir.named().display();
@@ -242,16 +244,23 @@ impl ContinuousBackup {
         }
         // Saves the transactions up to the signal, if a server responds in time.
         match self.poll() {
-            Err(CliError::NoServer(_) | CliError::Gone(_)) => Ok(()),
+            Err(CliError::NoServer(why) | CliError::Gone(why)) => {
+                stderr_line!(
+                    "stopping at zxid {}, which may not be the latest: {}",
+                    self.changes.end.zxid,
+                    self.dir.reword(&why)
+                );
+                Ok(())
+            }
             done => done,
         }
     }
 
     /// Moves on to the directory that the operator's path leads to, if that has changed. While that
     /// is impossible, the backup continues where it is, and its lag grows.
-    fn follow_path(&mut self, options: &FollowOptions) {
+    fn follow_path(&mut self) {
         if self.dir.is_displaced()
-            && let Err(error) = self.start_anew(options)
+            && let Err(error) = self.start_anew()
         {
             self.displacement.report(format_args!(
                 "{} no longer leads to the directory of this backup, and gets no new one: {error}. \
@@ -264,7 +273,7 @@ impl ContinuousBackup {
         self.displacement.end();
     }
 
-    fn start_anew(&mut self, options: &FollowOptions) -> Result<(), CliError> {
+    fn start_anew(&mut self) -> Result<(), CliError> {
         // A volume that is too small would otherwise cost the servers one snapshot after another.
         if self
             .failed_move
@@ -296,15 +305,15 @@ impl ContinuousBackup {
         self.changes = changes;
         self.coverage = Coverage::default();
         self.coverage.start_range(range);
-        self.retention = Retention::new(options.keep);
+        self.retention = self.retention.for_successor();
         Ok(())
     }
 
     fn step(&mut self, options: &FollowOptions) -> Result<(), CliError> {
-        self.follow_path(options);
+        self.follow_path();
         if self.source.is_own_backup() {
             self.retention
-                .prune(&self.dir, &mut self.coverage, &mut self.out)?;
+                .apply(&self.dir, &mut self.coverage, &mut self.out)?;
         }
 
         // Batches that are appended to a moved or deleted file would be missing from the backup.
@@ -340,10 +349,11 @@ impl ContinuousBackup {
     fn poll(&mut self) -> Result<(), CliError> {
         let (local_ms, time_ms) = self.source.download(self.changes.end, |server, status| {
             let local_ms = now_ms();
-            let confirmed = confirm_current(server);
+            let confirmed = confirm_current(server).and_then(|()| server.status());
             // A server without a quorum still has committed batches to offer.
             self.changes.append_from(server)?;
-            confirmed.map(|()| (local_ms, status.now_ms))
+            check_holds(server, self.changes.end.zxid, confirmed?.zxid)?;
+            Ok((local_ms, status.now_ms))
         })?;
         self.coverage.extend_to(Observation {
             zxid: self.changes.end.zxid,
@@ -380,6 +390,18 @@ impl ContinuousBackup {
     }
 }
 
+/// A time is covered only once the backup holds what the server had applied when a quorum confirmed
+/// it. A response that ends regularly is no proof of that.
+fn check_holds(server: &AdminServer<'_>, saved: Zxid, confirmed: Zxid) -> Result<(), CliError> {
+    if saved >= confirmed {
+        return Ok(());
+    }
+    Err(CliError::NoServer(format!(
+        "{} is at zxid {confirmed}, but has sent its log only up to {saved}",
+        server.url()
+    )))
+}
+
 /// Saves a snapshot, provided that it belongs to `cluster`.
 fn save_base(
     dir: &HeldDirectory,
@@ -389,7 +411,7 @@ fn save_base(
     out: &mut CommandOutput,
 ) -> Result<(LogPosition, CoveredRange), CliError> {
     confirm_current(server)?;
-    let (file, base, verified) = download(server, "/backup", &dir.path().join("new"), false)?;
+    let (file, base, verified) = download(server.get("/backup")?, &dir.path().join("new"), false)?;
     if cluster.is_some_and(|cluster| cluster != base.cluster) {
         return Err(CliError::NoServer(format!(
             "{} sent a snapshot of another ensemble",

@@ -44,12 +44,13 @@ const CHOOSE_PROCEDURE: &str = "this server has peers, so choose how they get th
 pub struct Restore {
     #[command(flatten)]
     typed: TypedFlags,
-    /// A file written by `backup` or the console, or a directory written by `backup --follow`.
+    /// A file written by `backup` or the console, or a directory written by `backup --follow`. A
+    /// file may be compressed with gzip, and - is standard input.
     backup: PathBuf,
     /// Configuration file of the server whose data directory to create.
     config: Option<PathBuf>,
-    /// Restore to this point: a zxid, a duration ago such as 15m, or a time in UTC. Default: the
-    /// end of the backup.
+    /// Restore to this point: a zxid, a duration ago such as 15m, or a time, which is in UTC
+    /// unless it has an offset. Default: the end of the backup.
     #[arg(long, value_name = "MOMENT", value_parser = Moment::parse)]
     at: Option<Moment>,
     /// Restore to the point just before this transaction, such as a delete that `history` shows.
@@ -134,7 +135,7 @@ impl Restore {
                 "when restoring into a data directory",
             );
         }
-        later_uploads::warn_about(&self.backup);
+        later_uploads::check_is_selected(&self.backup)?;
         let archive = BackupArchive::open(&self.backup)?;
         let mut past = archive
             .state_at(self.point(&archive, started_ms))

@@ -61,6 +61,9 @@ const RESOLVE_EVERY: Duration = Duration::from_millis(500);
 /// Maximum wait at shutdown for client responses and then for the log's durability marker. No
 /// acknowledged write depends on the marker.
 const STOP_WAIT: Duration = Duration::from_millis(pipeline::ANSWERS_MS + 700);
+/// Maximum wait at shutdown for the replacement of deleted files. With the other two waits, it stays
+/// below the 10 s after which the systemd unit and container runtimes kill the server.
+const REPAIR_WAIT: Duration = Duration::from_secs(5);
 /// Maximum wait at shutdown for the last check of the data files.
 const LAST_CHECK_WAIT: Duration = Duration::from_secs(1);
 
@@ -614,6 +617,10 @@ impl RunningServer {
             // clients.
             memory::stop_prefaulting();
         }
+        // A standalone server has no peer that could know of a later write.
+        if !self.standalone {
+            self.disk.settle_suspicion(&recovered);
+        }
         data_dir::begin_run(&self.disk, &recovered)?;
         self.disk
             .begin_serving(self.server.plan.disk_reserve_bytes)?;
@@ -663,6 +670,8 @@ impl RunningServer {
         audit_event(&self.server, "serverStart", "success");
         if self.standalone {
             self.accept_clients()?;
+        } else {
+            self.disk.lift_suspicion();
         }
         tracing::info!(elapsed_ms = self.server.now().ms, "server started");
         logging::announce(format_args!("serving clients on {}", self.listeners));
@@ -679,7 +688,7 @@ impl RunningServer {
     /// Shuts down: stops accepting clients, transfers leadership, sends outstanding responses,
     /// closes connections, marks the log as complete and joins the threads.
     fn stop(self) {
-        self.disk.begin_stopping();
+        self.disk.begin_stopping(REPAIR_WAIT);
         readiness::notify("STOPPING=1");
         self.listeners.shut();
         self.server.post_pipeline(PipelineMessage::Stop);

@@ -2,8 +2,8 @@
 
 import os
 import re
+import shlex
 import shutil
-import string
 import subprocess
 
 import drills
@@ -60,10 +60,10 @@ class BackupMachine(Follower):
         elif verb != "stop" and not is_running:
             settings = self.localise(re.search("^Environment=(.*\n)", UNIT, re.MULTILINE)[1] + ENVIRONMENT).split()
             environment = dict(setting.split("=", 1) for setting in settings)
-            command = string.Template(self.localise(re.search("^ExecStart=(.*)", UNIT, re.MULTILINE)[1])).substitute(environment)
+            command = self.localise(re.search("^ExecStart=(.*)", UNIT, re.MULTILINE)[1]).replace("$$", "$")
             self.directory.mkdir(exist_ok=True)
             with self.log_file.open("wb") as log:
-                self.child = subprocess.Popen(command.split(), env=environment, stdout=log, stderr=log)
+                self.child = subprocess.Popen(shlex.split(command), env=environment, stdout=log, stderr=log)
 
     def run(self, script, runner=shell):
         """Returns the output of the last line."""
@@ -210,7 +210,8 @@ def test_an_empty_ensemble_uploads_before_the_restore(machine, uploaded, make_se
     assert "That backup is kept" in machine.run(SEND, run_on).stderr
     machine.run(DOWNLOAD)
     assert "is a separate backup" in machine.run(VERIFY_DOWNLOAD, run_on).stderr
-    assert restored(machine.home / "downloaded") == uploaded
+    assert "downloaded/. from" in machine.run("falconer restore downloaded --data-dir restored", refusal)
+    assert restored(f"{machine.home}/downloaded/.") == uploaded
 
 
 @needs_rclone

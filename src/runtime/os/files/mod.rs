@@ -11,12 +11,14 @@
 
 mod acknowledged;
 mod checks;
+mod copies;
 mod deletions;
 mod directory;
 mod displacement;
 mod error;
 mod flaws;
 mod locked;
+mod newest_record;
 mod pacing;
 mod quarantine;
 mod read_only;
@@ -25,6 +27,7 @@ mod reserve;
 mod segments;
 mod shortage;
 mod shutdown;
+mod stop_record;
 mod watcher;
 mod write_locks;
 
@@ -42,7 +45,7 @@ use deletions::DeletionWatch;
 use displacement::DisplacedPaths;
 use error::{errno, io_error_at};
 use falconer_log::disk::{Disk, Errno};
-use falconer_log::{is_in_log_dir, segment, superblock};
+use falconer_log::{is_in_log_dir, segment, snapshot, superblock};
 use locked::LockedDirectory;
 use pacing::WritePacer;
 use reserve::DiskReserve;
@@ -72,6 +75,8 @@ pub struct FileDisk {
     deletions: DeletionWatch,
     displaced: DisplacedPaths,
     acknowledged: AcknowledgedWrites,
+    /// Whether this run leaves a [`stop_record`].
+    records_stop: AtomicBool,
     /// See [`shutdown`].
     ignores_changes: AtomicBool,
     /// Set once the server runs.
@@ -128,6 +133,7 @@ impl FileDisk {
             deletions: DeletionWatch::default(),
             displaced: DisplacedPaths::default(),
             acknowledged: AcknowledgedWrites::default(),
+            records_stop: AtomicBool::new(false),
             ignores_changes: AtomicBool::new(false),
             watcher: OnceLock::new(),
             pacer: WritePacer::new(),
@@ -243,6 +249,9 @@ impl Disk for FileDisk {
 
     fn create(&self, name: &str) -> Result<DataFile, Errno> {
         self.remove(name)?;
+        if snapshot::zxid_of(name).is_some() {
+            self.wait_for_superblock_and_segment();
+        }
         let role = role_of(name);
         // The last update goes where it would have gone if the deletion had come just after it.
         if role == FileRole::Superblock && self.ignores_changes() {
