@@ -1,4 +1,4 @@
-//! Renders the change feed as server-sent events. `docs/reference/feed-clients.md` describes the
+//! Renders the change feed as server-sent events. `docs/reference/change-feed.md` describes the
 //! events.
 //!
 //! Only an event that the feed can resume after has an id, so a snapshot has none until it is

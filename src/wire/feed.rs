@@ -1,4 +1,4 @@
-//! The change feed protocol. `docs/reference/change-feed.md` specifies it.
+//! The change feed protocol. `docs/internals/client-protocol.md` specifies it.
 //!
 //! A [`FeedRequest`] starts the connection's feed and gets an ordinary response without a record.
 //! The server then pushes one [`FeedMessage`] per frame, with the reserved xid [`XID`], for as long

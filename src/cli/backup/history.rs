@@ -54,7 +54,7 @@ pub(super) struct HistorySourceArgs {
 #[derive(Args, Debug)]
 pub struct HistoryCommand {
     /// Root of the subtree.
-    #[arg(default_value = "/", value_parser = path::node)]
+    #[arg(default_value = "/", value_parser = path::node_to_read)]
     path: String,
     /// Start at this point: a duration ago such as 1h, a zxid, or a time, which is in UTC unless it
     /// has an offset.
@@ -71,7 +71,7 @@ pub struct HistoryCommand {
 #[derive(Args, Debug)]
 pub struct Diff {
     /// Root of the subtree.
-    #[arg(default_value = "/", value_parser = path::node)]
+    #[arg(default_value = "/", value_parser = path::node_to_read)]
     path: String,
     /// The earlier point: a duration ago such as 1h, a zxid, or a time, which is in UTC unless it
     /// has an offset.

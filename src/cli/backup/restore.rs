@@ -207,7 +207,8 @@ impl Restore {
             config: self.config.clone(),
             settings,
         };
-        let loaded = falconer_config::load_with(&serve.sources(), &Default::default())
+        let loaded = serve
+            .load_for_data()
             .map_err(|error| CliError::Usage(error.to_string()))?;
         let config = &loaded.config;
         let myid = config.data.dir.join("myid");

@@ -1,5 +1,5 @@
 //! Translates between ZooKeeper's frames and those of Keeper's handshake versions 10 to 12, which
-//! add compression, 64-bit xids and a tracing context. `docs/reference/extensions.md` specifies
+//! add compression, 64-bit xids and a tracing context. `docs/internals/client-protocol.md` specifies
 //! them. Both directions are streams that may be cut at any byte.
 
 mod blocks;

@@ -1,4 +1,4 @@
-//! Extensions to the ZooKeeper protocol. `docs/reference/extensions.md` specifies the encoding.
+//! Extensions to the ZooKeeper protocol. `docs/internals/client-protocol.md` specifies the encoding.
 //!
 //! Opcodes 500 to 506 come from ClickHouse Keeper and are encoded as its clients expect. Paged
 //! child listing (2000), leadership transfer (2001), tree replacement (2002) and the typed Stat

@@ -1,4 +1,4 @@
-"""The change feed and watch replay on real servers, with a consumer that is written from docs/reference/change-feed.md alone."""
+"""The change feed and watch replay on real servers, with a consumer that is written from docs/internals/client-protocol.md alone."""
 
 import contextlib
 import itertools

@@ -1,4 +1,4 @@
-"""A consumer of the change feed that is written from docs/reference/change-feed.md alone, and helpers for its tests."""
+"""A consumer of the change feed that is written from docs/internals/client-protocol.md alone, and helpers for its tests."""
 
 from collections import namedtuple
 
