@@ -69,7 +69,7 @@ impl Default for Member {
         };
         let shard_config = ShardConfig {
             server: ME,
-            alone: false,
+            is_standalone: false,
             ..ShardConfig::default()
         };
         let mut state = TreeState::new(true);

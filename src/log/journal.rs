@@ -16,9 +16,9 @@
 
 use super::config::LogConfig;
 use super::disk::Errno;
-use super::feed::LogReaderMap;
 use super::job::{DeferrableWrites, LogJob};
 use super::missing::MissingFiles;
+use super::reader::LogReaderMap;
 use super::recovery::RecoveredLog;
 use super::room::DiskRoom;
 use super::segment::{FIRST_FRAME, LocalHeader, LogLocation, SegmentHeader, file_name};
@@ -142,12 +142,12 @@ impl Journal {
         self.space.segment_bytes() - 2 * BLOCK
     }
 
-    /// Returns the oldest position that [`super::feed::read`] can start from.
+    /// Returns the oldest position that [`super::reader::read`] can start from.
     pub fn log_base(&self) -> LogPosition {
         self.space.slots().base().unwrap_or(self.appended)
     }
 
-    /// Returns a map of the current log, for [`super::feed::read`] on another thread.
+    /// Returns a map of the current log, for [`super::reader::read`] on another thread.
     pub fn reader_map(&self) -> LogReaderMap {
         self.space.reader_map(self.durable)
     }

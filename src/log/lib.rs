@@ -29,7 +29,7 @@
 //! One write is in flight at a time. It may hold several frames, and a crash may leave any subset
 //! of them; recovery truncates at the first missing one.
 //!
-//! `recovery` and `load` run at startup and `Journal` runs afterwards. `feed`, `outgoing` and
+//! `recovery` and `load` run at startup and `Journal` runs afterwards. `reader`, `outgoing` and
 //! `incoming` exchange data with peers on a background thread. Transactions and snapshot contents
 //! are opaque to this module.
 
@@ -39,7 +39,6 @@ mod corrupt_range;
 mod directory;
 pub mod disk;
 mod error;
-pub mod feed;
 mod format;
 pub mod incoming;
 pub mod initial;
@@ -52,6 +51,7 @@ pub mod loss;
 pub mod missing;
 pub mod newest;
 pub mod outgoing;
+pub mod reader;
 pub mod recovery;
 mod release;
 pub mod repair;

@@ -12,8 +12,8 @@
 use super::directory::read_superblock;
 use super::disk::{Disk, Errno};
 use super::error::{LogCorruption, RecoveryError, to_recovery_error};
-use super::feed::{LogReadError, LogReaderMap};
 use super::load::copy;
+use super::reader::{LogReadError, LogReaderMap};
 use super::recovery::{RecoveredLog, SnapshotVerdict, sync_and_inspect, without_verdict};
 use super::scan::{LogSegment, ScanFault, ScanFaultKind, ScanStep, SegmentReader, SegmentScan};
 use super::segment::{FIRST_FRAME, LocalHeader, LogLocation, SegmentHeader, file_name};

@@ -8,10 +8,10 @@
 
 use super::disk::Errno;
 use super::error::DiskFailure;
-use super::feed::LogReaderMap;
 use super::job::{DeferrableWrites, LogJob};
 use super::kept_snapshots::KeptSnapshots;
 use super::missing::MissingFiles;
+use super::reader::LogReaderMap;
 use super::recovery::RecoveredLog;
 use super::room::DiskRoom;
 use super::schedule::{SnapshotFacts, SnapshotSchedule};

@@ -64,7 +64,7 @@ pub(crate) enum CoreMessage {
     /// A connection that another core accepted.
     Adopt(OwnedFd, PortTransport),
     /// The response to a four-letter command.
-    Answer(ConnId, String),
+    FourLetterResponse(ConnId, String),
     LongReply(LongReply),
     Archive(ArchiveReply),
     /// The result of processing a client's Kerberos token.

@@ -137,10 +137,10 @@ pub(crate) fn sequencer_config(
         waiting: server.plan.write_queues,
         zab: ZabConfig {
             // A standalone server has no peer that could know of a later write.
-            copied_segment: config
+            accept_copy_path: config
                 .ensemble
                 .as_ref()
-                .and_then(|_| disk.copied_segment(recovered)),
+                .and_then(|_| disk.accept_copy_path(recovered)),
             has_quarantine: disk.has_quarantine(),
             ..zab_config(config, &members, seed)
         },
@@ -230,7 +230,7 @@ pub(crate) fn shard_config(
             }
         },
         requests_outstanding_max: u64::from(config.client.requests_outstanding_max),
-        alone: config.ensemble.is_none(),
+        is_standalone: config.ensemble.is_none(),
         linearizable_reads: config.replication.linearizable_reads,
         read_only_mode: config.replication.read_only_mode,
         local_sessions: has_local_sessions(config),

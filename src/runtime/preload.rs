@@ -14,8 +14,8 @@ use falconer_core::feed::FeedHub;
 use falconer_log::ScannedBatches;
 use falconer_log::recovery::{ConcurrentLoad, RecoveredLog, named_snapshot};
 use falconer_log::snapshot::{self, SnapshotPointer};
+use falconer_tree::TreeState;
 use falconer_tree::snapshot::{LoadJob, SnapshotLoader};
-use falconer_tree::{LogReplayer, TreeState};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::Batch;
 use falconer_wire::zxid::Zxid;
@@ -74,19 +74,19 @@ impl SnapshotPreload {
             progress.begin(LoadPhase::BuildingTree);
             // Recovery may have failed already.
             let _ = on_verified.send(pointer);
-            let mut replayer = LogReplayer::new(loader.finish_on(run_on_all_cpus).ok()?);
+            let mut state = loader.finish_on(run_on_all_cpus).ok()?;
             let mut done_bytes = pointer.bytes;
             progress.begin(LoadPhase::ReplayingLog);
             // The first buffer starts the scan, unless recovery has ended.
             let _ = recycle.send(AlignedBuf::with_capacity(0));
             for batch in batches {
-                replayer.apply(&batch);
+                state.replay(&batch);
                 done_bytes += batch.frame().len() as u64;
                 progress.set_done(done_bytes);
                 // Recovery may have ended.
                 let _ = recycle.send(batch.into_buffer());
             }
-            Some((pointer, replayer.finish()))
+            Some((pointer, state))
         };
         Some((
             SnapshotPreload::Loading(Builder::new().name("loader".into()).spawn(load).ok()?),
@@ -210,7 +210,7 @@ pub(crate) fn run_on_all_cpus(jobs: Vec<LoadJob<'_>>) {
 pub(crate) fn replay_log(
     disk: &FileDisk,
     recovered: &RecoveredLog,
-    state: TreeState,
+    mut state: TreeState,
     feed: &FeedHub,
     report: impl Fn(u64) + Send,
 ) -> Result<TreeState, StartError> {
@@ -240,15 +240,13 @@ pub(crate) fn replay_log(
         let reader = Builder::new()
             .name("loader".into())
             .spawn_scoped(scope, read)?;
-        let mut replayer = LogReplayer::new(state);
         let mut batches = batches.iter().peekable();
         let unrecorded_after = feed.unrecorded_after();
         while let Some(batch) = batches.next_if(|batch| batch.position().zxid <= unrecorded_after) {
-            replayer.apply(&batch);
+            state.replay(&batch);
             // The reader exits after the last batch.
             let _ = recycle.send(batch.into_buffer());
         }
-        let mut state = replayer.finish();
         for batch in batches {
             feed.replay(&mut state, &batch);
             while feed.is_backlogged() {

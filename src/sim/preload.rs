@@ -10,7 +10,7 @@ use falconer_log::repair::accept_repairable;
 use falconer_log::snapshot::SnapshotPointer;
 use falconer_log::testing::disk::SimDisk;
 use falconer_log::verdict::{Evidence, Peers, Verdict};
-use falconer_tree::{LogReplayer, TreeView};
+use falconer_tree::{TreeState, TreeView};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::zxid::Zxid;
 
@@ -18,7 +18,7 @@ use falconer_wire::zxid::Zxid;
 pub(crate) struct SimPreload {
     pointer: SnapshotPointer,
     scanned: ScannedBatches,
-    replayer: LogReplayer,
+    state: TreeState,
 }
 
 impl SimPreload {
@@ -46,14 +46,14 @@ impl SimPreload {
         Some(SimPreload {
             pointer,
             scanned: ScannedBatches::new(pointer.position, Zxid::MAX),
-            replayer: LogReplayer::new(state),
+            state,
         })
     }
 
     /// Panics if a server would use this tree, and the rest of the log does not turn it into the
     /// one that a plain load has given.
     pub(crate) fn assert_becomes(self, loaded: &TreeView, disk: &SimDisk, found: &RecoveredLog) {
-        let state = self.replayer.finish();
+        let mut state = self.state;
         let after = state.applied();
         if !found.confirms(self.pointer, after) {
             return;
@@ -61,17 +61,15 @@ impl SimPreload {
         if after > self.pointer.position.zxid {
             falconer_wire::mark!("batches applied while recovery scans the log");
         }
-        let mut replayer = LogReplayer::new(state);
         found
             .replay_after(
                 disk,
                 after,
                 found.committed,
-                |batch| replayer.apply(batch),
+                |batch| state.replay(batch),
                 |_, _| (),
             )
             .expect("the plain load has read this");
-        let state = replayer.finish();
         assert_eq!(
             (state.applied(), state.digest()),
             (loaded.applied(), loaded.digest()),
@@ -84,7 +82,7 @@ impl ConcurrentLoad for &mut SimPreload {
     fn on_frame(&mut self, frame: &[u8], _log_bytes: u64) {
         self.scanned.push(frame, || AlignedBuf::with_capacity(0));
         while let Some(batch) = self.scanned.pop_committed() {
-            self.replayer.apply(&batch);
+            self.state.replay(&batch);
         }
     }
 

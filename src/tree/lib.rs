@@ -69,7 +69,6 @@ pub use path_index::TOGETHER as PREFETCHED_TOGETHER;
 pub use prefetch::TxnPrefetcher;
 pub use quota::QuotaRoot;
 pub use quota::QuotaValues;
-pub use replay::LogReplayer;
 pub use resolve::ChangePath;
 pub use scrub::TreeScrub;
 pub use session::SessionRecord;

@@ -9,9 +9,7 @@
 //! snapshot. Zxids above the current one, which come from another ensemble, are clamped to it. An
 //! invalid snapshot changes nothing on any server.
 
-use super::snapshot::{
-    DATA_LENGTH_END, SnapshotLoadError, SnapshotLoader, has_child_sets, node_data_bytes,
-};
+use super::snapshot::{DATA_LENGTH_END, SnapshotLoadError, SnapshotLoader, node_data_bytes};
 use super::{OpResult, TreeState, TreeView, path};
 use falconer_wire::code::Code;
 use falconer_wire::zxid::Zxid;
@@ -84,11 +82,6 @@ impl TreeView {
         // A truncated record claims more data than follows.
         let data = data.min(total);
         data + data / DATA_PADDING_DIVISOR + (total - data) * METADATA_EXPANSION
-    }
-
-    /// Whether the tree that `session` has staged needs `data_format::KEEPER_CVERSION`.
-    pub fn replacement_has_child_sets(&self, session: i64) -> bool {
-        has_child_sets(self.staged_parts(session).flatten().copied())
     }
 
     fn staged_parts(&self, session: i64) -> impl Iterator<Item = &[u8]> {

@@ -17,25 +17,6 @@ impl TreeState {
     }
 }
 
-/// Applies consecutive batches to a state, without responses or watch events.
-pub struct LogReplayer {
-    state: TreeState,
-}
-
-impl LogReplayer {
-    pub fn new(state: TreeState) -> LogReplayer {
-        LogReplayer { state }
-    }
-
-    pub fn apply(&mut self, batch: &Batch) {
-        self.state.replay(batch);
-    }
-
-    pub fn finish(self) -> TreeState {
-        self.state
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::model::{TreeModel, batch_of, model_request};
@@ -46,13 +27,12 @@ mod tests {
         #[test]
         fn a_replay_equals_the_model(requests in prop::collection::vec(model_request(), 0..120)) {
             let mut model = TreeModel::new();
-            let mut replayer = LogReplayer::new(TreeState::new(true));
+            let mut state = TreeState::new(true);
             for request in &requests {
                 if let Some((op, ..)) = model.prepare(request) {
-                    replayer.apply(&batch_of(model.zxid, &op));
+                    state.replay(&batch_of(model.zxid, &op));
                 }
             }
-            let state = replayer.finish();
             model.assert_equals(&state);
             prop_assert_eq!(
                 (state.digest(), state.scrub()),

@@ -166,7 +166,7 @@ pub const PEER_FRAME_BYTES_MAX: usize = TXN_BYTES_MAX + BATCH_BYTES_POOLED + BLO
 /// Unacknowledged bytes sent to a peer above which further batches are replicated from the log.
 pub const PEER_WINDOW_BYTES: usize = 8 << 20;
 /// Bytes of batches read from the log at a time for a lagging peer.
-pub const FEED_BYTES: usize = 1 << 20;
+pub const LOG_READ_BYTES: usize = 1 << 20;
 /// Bytes queued for a peer above which its link is closed.
 pub const PEER_QUEUE_BYTES_MAX: usize = 96 << 20;
 /// Bytes read from a peer link in addition to those that already have a destination buffer.
@@ -183,7 +183,8 @@ const _: () =
 // A peer's queue must hold its window, one more batch, one read from the log and the requests
 // forwarded to it.
 const _: () = assert!(
-    PEER_WINDOW_BYTES + PEER_FRAME_BYTES_MAX + FEED_BYTES + PARKED_BYTES_MAX < PEER_QUEUE_BYTES_MAX
+    PEER_WINDOW_BYTES + PEER_FRAME_BYTES_MAX + LOG_READ_BYTES + PARKED_BYTES_MAX
+        < PEER_QUEUE_BYTES_MAX
 );
 const _: () = assert!(FRAME_BYTES_CEILING + ACL_BYTES_MAX + (1 << 20) < TXN_BYTES_MAX);
 const _: () =

@@ -54,8 +54,9 @@ pub struct ZabConfig {
     /// After a restart, vote only once enough peers have been heard to reveal that the disk is an
     /// old copy.
     pub rollback_protection: bool,
-    /// The path of the last log segment, if it is a copy. This start then has rollback protection.
-    pub copied_segment: Option<String>,
+    /// If the log may be a copy, the file that the operator creates to use it all the same. This
+    /// start then has rollback protection.
+    pub accept_copy_path: Option<String>,
     /// Whether an empty disk that replaces lost files has those files in a quarantine directory.
     pub has_quarantine: bool,
     /// `replication.leader_priority`.
@@ -84,7 +85,7 @@ impl ZabConfig {
             relay_seats: RELAY_SEATS,
             bootstrap_delay_ms: 0,
             rollback_protection: false,
-            copied_segment: None,
+            accept_copy_path: None,
             has_quarantine: true,
             priority: DEFAULT_PRIORITY,
             seed: u64::from(server),

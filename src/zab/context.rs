@@ -87,7 +87,7 @@ impl ZabContext {
             voters.on_append(batch);
             watermarks.on_append(batch);
         }
-        let may_be_copy = config.rollback_protection || config.copied_segment.is_some();
+        let may_be_copy = config.rollback_protection || config.accept_copy_path.is_some();
         let mut restart = RestartGuard::new(may_be_copy && last.zxid > Zxid::ZERO);
         restart.check_overlap(&voters, config.server);
         ZabContext {

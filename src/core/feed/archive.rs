@@ -10,7 +10,7 @@ use super::flags::FlagFile;
 use super::opening::Opening;
 use super::{ChangeBatch, FeedHub, feed_position};
 use falconer_log::disk::Disk;
-use falconer_log::feed::LogReaderMap;
+use falconer_log::reader::LogReaderMap;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::feed::FeedError;
 use falconer_wire::zxid::Zxid;

@@ -9,7 +9,7 @@ use super::archive::ArchiveSource;
 use super::files::{ChangeFileLimits, ChangeFiles};
 use super::{ChangeBatch, ChangeRecorder};
 use falconer_log::disk::{Disk, Errno};
-use falconer_log::feed::{self, LogReadError};
+use falconer_log::reader::{self, LogReadError};
 use falconer_log::snapshot::{self, SnapshotFileError};
 use falconer_tree::TreeState;
 use falconer_tree::snapshot::{SnapshotLoadError, SnapshotLoader};
@@ -200,7 +200,7 @@ impl Backfill {
         let mut window = SpaceWindow::default();
         let mut fits = true;
         let mut failure = None;
-        let read = feed::for_each(disk, &self.source.log, position, |batch| {
+        let read = reader::for_each(disk, &self.source.log, position, |batch| {
             let changes = ChangeRecorder::apply_batch(&mut tree, &batch, copy_bytes_max);
             let is_last = changes.end.zxid >= self.end;
             pending_bytes += changes.memory_bytes();

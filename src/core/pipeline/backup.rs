@@ -6,12 +6,12 @@
 
 use crate::feed::ArchiveSource;
 use falconer_log::disk::Disk;
-use falconer_log::feed::{self, LogReadError, LogReaderMap};
+use falconer_log::reader::{self, LogReadError, LogReaderMap};
 use falconer_log::snapshot::SnapshotFileEncoder;
 use falconer_tree::TreeView;
 use falconer_tree::snapshot::SnapshotEncoder;
 use falconer_wire::batch::LogPosition;
-use falconer_wire::limits::FEED_BYTES;
+use falconer_wire::limits::LOG_READ_BYTES;
 use falconer_wire::zxid::Zxid;
 use std::sync::Arc;
 
@@ -112,7 +112,7 @@ fn stream_batches<D: Disk>(
     }
     while after.zxid < end.zxid {
         let mut out = Vec::new();
-        for batch in feed::read(disk, log, after, FEED_BYTES)? {
+        for batch in reader::read(disk, log, after, LOG_READ_BYTES)? {
             // A follower's log can extend past the last known commit.
             if batch.position().zxid <= end.zxid {
                 out.extend_from_slice(batch.bytes());

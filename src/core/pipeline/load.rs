@@ -4,8 +4,8 @@
 use falconer_log::disk::Disk;
 use falconer_log::recovery::{RecoveredLog, RecoveryError};
 use falconer_log::snapshot::{self, SnapshotPointer};
+use falconer_tree::TreeState;
 use falconer_tree::snapshot::{SnapshotLoadError, SnapshotLoader};
-use falconer_tree::{LogReplayer, TreeState};
 use falconer_wire::zxid::Zxid;
 
 /// An error while loading a `TreeState`.
@@ -30,7 +30,7 @@ pub fn load_state<D: Disk>(
     seed: u64,
     report: impl Fn(u64),
 ) -> Result<TreeState, LoadError> {
-    let state = if recovered.snapshot.is_some() {
+    let mut state = if recovered.snapshot.is_some() {
         let mut loader = SnapshotLoader::with_seed(true, seed);
         recovered.load_snapshot(
             disk,
@@ -41,14 +41,13 @@ pub fn load_state<D: Disk>(
     } else {
         TreeState::with_seed(true, seed)
     };
-    let mut replayer = LogReplayer::new(state);
     recovered.replay(
         disk,
         until,
-        |batch| replayer.apply(batch),
+        |batch| state.replay(batch),
         |bytes, _total| report(bytes),
     )?;
-    Ok(replayer.finish())
+    Ok(state)
 }
 
 /// Loads the `TreeState` from a snapshot of this ensemble. `progress` is called as bytes are read.

@@ -31,6 +31,6 @@ pub use steps::apply_stage::ApplyStageConfig;
 pub use steps::apply_stage::ApplyStageOptions;
 pub use steps::iteration::{Pipeline, PipelineConfig, PipelineParts};
 pub use steps::status::{PipelineStatus, ServiceState};
-pub use steps::stopping::ANSWERS_MS;
+pub use steps::stopping::DRAIN_MS;
 pub use tree::AppliedTree;
 pub use work::LoadPermit;

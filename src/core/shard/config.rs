@@ -41,7 +41,7 @@ pub struct ShardConfig {
     /// not read; 0 for no limit.
     pub requests_outstanding_max: u64,
     /// The server is standalone, so a session unknown here does not exist.
-    pub alone: bool,
+    pub is_standalone: bool,
     /// Reads wait for a leadership check, as if each were preceded by a sync.
     pub linearizable_reads: bool,
     /// Serve read-only clients while there is no leader.
@@ -93,7 +93,7 @@ impl Default for ShardConfig {
             handshake_timeout_ms: HANDSHAKE_TIMEOUT_MS,
             word_argument: |_, _| None,
             requests_outstanding_max: 0,
-            alone: true,
+            is_standalone: true,
             linearizable_reads: false,
             read_only_mode: false,
             local_sessions: false,

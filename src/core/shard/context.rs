@@ -85,9 +85,9 @@ impl ShardContext {
             now_us: 0,
             now_ms: 0,
             // In an ensemble, the sequencer reports when there is a leader.
-            open: config.alone,
+            open: config.is_standalone,
             quorum_lost: false,
-            lease: ShardLease::new(shared.lease, config.alone),
+            lease: ShardLease::new(shared.lease, config.is_standalone),
             applied: state.applied(),
             state,
             history: ChangeHistory::new(shared.feed),

@@ -5,9 +5,9 @@
 //! alternative that no durable write has ruled out yet.
 
 use crate::disk::{Disk, Errno};
-use crate::feed::{self, LogReadError, LogReaderMap};
 use crate::incoming::IncomingSnapshot;
 use crate::outgoing::OutgoingSnapshots;
+use crate::reader::{self, LogReadError, LogReaderMap};
 use crate::recovery::{RecoveredLog, RecoveryError};
 use crate::snapshot::{SnapshotFileError, SnapshotPointer};
 use crate::testing::disk::SimDisk;
@@ -632,7 +632,7 @@ impl<'d> TestFollower<'d> {
         let from = self.rng.below(history.len() + 1);
         let after = end(history, from);
         let room = *self.rng.pick(&[0, 10_000, 1 << 20]);
-        match feed::read(self.disk, map, after, room) {
+        match reader::read(self.disk, map, after, room) {
             Ok(batches) => {
                 let read: Vec<LoggedBatch> = batches
                     .iter()

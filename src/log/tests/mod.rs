@@ -4,9 +4,9 @@
 mod corruption;
 mod crash;
 mod deletions;
-mod feed;
 mod follower;
 mod growth;
+mod reader;
 mod repair;
 mod replication;
 mod room;

@@ -2,7 +2,7 @@
 
 use super::sync_driver::{log, run};
 use crate::disk::{Disk, Errno};
-use crate::feed::{self, LogReadError};
+use crate::reader::{self, LogReadError};
 use crate::testing::disk::{DiskFault, SimDisk};
 use crate::testing::log_model::{self, CONFIG, SEGMENT_BYTES, batch_of};
 use crate::{DiskRoom, Journal, JournalEffect, LogConfig, recovery, release, segment, snapshot};
@@ -160,7 +160,7 @@ fn a_log_that_fills_the_disk_releases_segments_and_takes_them_back() {
                 && !server.journal.space_low()
         );
         assert_eq!(
-            feed::read(&server.disk, &old_map, server.ends[1], 1).err(),
+            reader::read(&server.disk, &old_map, server.ends[1], 1).err(),
             Some(LogReadError::Gone)
         );
         if restarts {

@@ -170,7 +170,7 @@ pub(crate) fn start(
                         "four-letter command received"
                     );
                     let text = handler.text(word, &argument, handler.allowed);
-                    handler.server.cores[core].post(CoreMessage::Answer(conn, text));
+                    handler.server.cores[core].post(CoreMessage::FourLetterResponse(conn, text));
                 }
                 FourLetterRequester::Peer(respond) => {
                     let is_own = fourletter::OWN.contains(&word);
@@ -213,7 +213,7 @@ fn start_peer_status(server: Arc<ServerShared>) -> std::io::Result<mpsc::Sender<
                     ))
                 );
                 for (core, conn) in waiting {
-                    server.cores[core].post(CoreMessage::Answer(conn, text.clone()))
+                    server.cores[core].post(CoreMessage::FourLetterResponse(conn, text.clone()))
                 }
             }
         })?;

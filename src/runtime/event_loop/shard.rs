@@ -346,7 +346,9 @@ impl ShardDriver {
                 self.accept(ring);
             }
             CoreMessage::Adopt(socket, port) => self.adopt(ring, socket, port),
-            CoreMessage::Answer(conn, text) => self.shard.four_letter_response(conn, text),
+            CoreMessage::FourLetterResponse(conn, text) => {
+                self.shard.four_letter_response(conn, text)
+            }
             CoreMessage::LongReply(reply) => self.shard.long_reply(reply),
             CoreMessage::Archive(reply) => self.shard.archive_reply(reply),
             CoreMessage::Kerberos(KerberosResult {

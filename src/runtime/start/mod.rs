@@ -60,7 +60,7 @@ use std::time::{Duration, Instant};
 const RESOLVE_EVERY: Duration = Duration::from_millis(500);
 /// Maximum wait at shutdown for client responses and then for the log's durability marker. No
 /// acknowledged write depends on the marker.
-const STOP_WAIT: Duration = Duration::from_millis(pipeline::ANSWERS_MS + 700);
+const STOP_WAIT: Duration = Duration::from_millis(pipeline::DRAIN_MS + 700);
 /// Maximum wait at shutdown for the replacement of deleted files. With the other two waits, it stays
 /// below the 10 s after which the systemd unit and container runtimes kill the server.
 const REPAIR_WAIT: Duration = Duration::from_secs(5);
@@ -248,7 +248,7 @@ fn place_main_thread(placements: &ThreadPlacement) {
         return;
     };
     match sys::prefer_node(node) {
-        Ok(true) => {}
+        Ok(true) => falconer_tree::set_numa_node(node),
         Ok(false) => tracing::warn!(
             node,
             "the process was started with a NUMA memory policy, which decides where the tree is \

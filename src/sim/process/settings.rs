@@ -211,7 +211,7 @@ pub(super) fn log_config(settings: &ProcessSettings) -> LogConfig {
 }
 
 pub(super) fn shard_config(settings: &ProcessSettings, boot: u32) -> ShardConfig {
-    let alone = settings.members.is_none();
+    let is_standalone = settings.members.is_none();
     let ProcessSettings {
         server,
         linearizable_reads,
@@ -232,7 +232,7 @@ pub(super) fn shard_config(settings: &ProcessSettings, boot: u32) -> ShardConfig
         credit_pool: Arc::new(CreditPool::new(budgets)),
         server,
         boot,
-        alone,
+        is_standalone,
         read_work_max,
         event_work_max,
         auth: auth_config(),

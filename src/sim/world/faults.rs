@@ -6,7 +6,7 @@ use crate::faulty_peer;
 use crate::preload::SimPreload;
 use crate::process::SimThread;
 use crate::request::ReconfigSpec;
-use falconer_core::pipeline::{ANSWERS_MS, LoadError};
+use falconer_core::pipeline::{DRAIN_MS, LoadError};
 use falconer_log::recovery::RecoveredLog;
 use falconer_log::testing::disk::DiskFault;
 use falconer_log::verdict::{Peers, Verdict};
@@ -598,7 +598,7 @@ impl World {
         }
         self.wake_pipeline(&mut process, server, 5);
         self.machine(server).process = Some(process);
-        let until_us = self.now_us + (ANSWERS_MS + 700) * 1000;
+        let until_us = self.now_us + (DRAIN_MS + 700) * 1000;
         self.after(
             1000,
             SimEvent::Stopping {

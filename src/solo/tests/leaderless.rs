@@ -106,7 +106,7 @@ fn without_a_leader_handshakes_fail_and_commands_are_answered() {
     // The sequencer is the leader but has not notified the shards.
     let word_argument = |word, _: &[u8]| (word == *b"ruok").then_some(0);
     let shard_config = ShardConfig {
-        alone: false,
+        is_standalone: false,
         word_argument,
         ..ShardConfig::default()
     };
@@ -176,7 +176,7 @@ fn every_server_reports_its_own_membership() {
 #[test]
 fn without_a_leader_read_only_clients_are_served() {
     let shard_config = ShardConfig {
-        alone: false,
+        is_standalone: false,
         read_only_mode: true,
         ..ShardConfig::default()
     };

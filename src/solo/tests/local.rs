@@ -5,7 +5,7 @@ use falconer_core::handoff::message::FromSequencer;
 
 fn server(upgrading: bool) -> SoloServer {
     let shard_config = ShardConfig {
-        alone: false,
+        is_standalone: false,
         local_sessions: true,
         ..ShardConfig::default()
     };

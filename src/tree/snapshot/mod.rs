@@ -100,12 +100,6 @@ pub fn encode_head_with(out: &mut Vec<u8>, zxid: Zxid, counts_child_sets: bool) 
     });
 }
 
-/// Whether the snapshot that starts with `bytes` has Keeper's `cversion`, which releases before
-/// 0.4.0 cannot load.
-pub(super) fn has_child_sets(bytes: impl Iterator<Item = u8>) -> bool {
-    bytes.skip(5).take(2).eq(VERSION_WITH_SETS.to_le_bytes())
-}
-
 /// Appends the count of the preceding node, unless it is 0.
 #[inline]
 pub fn encode_child_sets(out: &mut Vec<u8>, count: u32) {

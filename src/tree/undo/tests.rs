@@ -70,7 +70,7 @@ fn random_change(state: &TreeState, rng: &mut SimRng) -> OwnedChange {
     let owner = *rng.pick(&[0, 0, 0, 0, 0, container, ttl, SESSION, SESSION + 1]);
     // A client may write a quota's usage in another form than the server's.
     let data = Some(b"count=1,bytes=+2".repeat(*rng.pick(&[0, 1, 1, 300])));
-    let acl = rng.below(8) as usize;
+    let acl = rng.below(8);
 
     match rng.below(14) {
         0..8 => OwnedChange::Create {

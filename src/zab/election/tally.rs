@@ -327,7 +327,7 @@ fn explain_protection(
              must lead. Start all current voters"
         ),
     };
-    let copied = cx.config.copied_segment.as_ref();
+    let copied = cx.config.accept_copy_path.as_ref();
     Some(match copied.filter(|_| !cx.config.rollback_protection) {
         Some(path) => format!(
             "this server's log was put back from a copy, and {cause}. If they are gone for good, \

@@ -5,7 +5,7 @@
 //! and commits as usual. Then it accepts nothing more and marks the log as durable.
 //!
 //! ```text
-//! Running ── stop ──> HandingOver ── it follows, or LEADER_TRANSFER_MS ──> Draining ── all cores drained, or ANSWERS_MS ──> Leaving ── settled
+//! Running ── stop ──> HandingOver ── it follows, or LEADER_TRANSFER_MS ──> Draining ── all cores drained, or DRAIN_MS ──> Leaving ── settled
 //!    └────── stop, with no leadership transfer ──────────────────────────────^
 //! ```
 //! Both waits have a timeout, because requests may never complete without a leader.
@@ -17,7 +17,7 @@ use falconer_zab::RoleStatus;
 
 /// Maximum time after the stop for completing client requests. Long enough for an election and the
 /// requests queued behind it.
-pub const ANSWERS_MS: u64 = 2000;
+pub const DRAIN_MS: u64 = 2000;
 /// The part of that time allowed for a leadership transfer. It is short because the other servers
 /// may be stopping too.
 const LEADER_TRANSFER_MS: u64 = 100;
@@ -76,7 +76,7 @@ impl Pipeline {
             ShutdownStage::Draining {
                 stopped_ms,
                 cores_left,
-            } if cores_left == 0 || now.ms >= stopped_ms + ANSWERS_MS => {
+            } if cores_left == 0 || now.ms >= stopped_ms + DRAIN_MS => {
                 self.stage = ShutdownStage::Leaving;
                 self.sequencer.leave();
             }

@@ -6,7 +6,7 @@ use crate::handoff::committed::CommittedBatch;
 use crate::pipeline::load::LoadError;
 use crate::sequencer::{ValidationJob, ValidationResult};
 use falconer_log::disk::Errno;
-use falconer_log::feed::{LogReadError, LogReaderMap};
+use falconer_log::reader::{LogReadError, LogReaderMap};
 use falconer_log::repair::{CorruptRange, MissingBatch};
 use falconer_log::snapshot::{SnapshotFileError, SnapshotPointer};
 use falconer_log::{DiskFailure, LogJob};

@@ -3,14 +3,14 @@
 use super::receive::{LoadPermit, SnapshotReceiver, report_leftover};
 use super::task::{BackgroundTask, FatalDiskError, SnapshotSource, TaskResult};
 use falconer_log::disk::Disk;
-use falconer_log::feed::{self, LogReadError, LogReaderMap};
 use falconer_log::outgoing::OutgoingSnapshots;
+use falconer_log::reader::{self, LogReadError, LogReaderMap};
 use falconer_log::repair;
 use falconer_log::snapshot::{SnapshotFile, SnapshotFileError, SnapshotPointer};
 use falconer_tree::snapshot::{JobRunner, SnapshotEncoder};
 use falconer_tree::{TreeScrub, TreeState};
 use falconer_wire::batch::{Batch, LogPosition};
-use falconer_wire::limits::{FEED_BYTES, SNAPSHOT_CHUNK_BYTES};
+use falconer_wire::limits::{LOG_READ_BYTES, SNAPSHOT_CHUNK_BYTES};
 use falconer_wire::{mark, mutant};
 use std::sync::atomic::Ordering;
 
@@ -166,7 +166,7 @@ impl<D: Disk + Clone> LaneWorker<D> {
         log: &LogReaderMap,
         after: LogPosition,
     ) -> Result<Option<Vec<Batch>>, LogReadError> {
-        match feed::read(&self.disk, log, after, FEED_BYTES) {
+        match reader::read(&self.disk, log, after, LOG_READ_BYTES) {
             Ok(batches) => Ok(Some(batches)),
             Err(LogReadError::Gone) => Ok(None),
             Err(bad) => Err(bad),

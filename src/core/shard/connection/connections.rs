@@ -243,7 +243,7 @@ impl Shard {
         let Some(shutdown) = &mut self.shutdown else {
             return;
         };
-        for slot in shutdown.advance(&self.cx.conns, self.cx.config.alone, self.cx.now_ms) {
+        for slot in shutdown.advance(&self.cx.conns, self.cx.config.is_standalone, self.cx.now_ms) {
             if let Some(id) = self.cx.conns.id_in_slot(slot) {
                 self.cx.actions.push(ShardAction::Pause(id));
                 self.with_conn(id, Shard::run);

@@ -95,7 +95,7 @@ mod tests {
     fn flood(bounds: ShardLimits, plain: &[u8]) -> (Shard, ConnId) {
         let config = ShardConfig {
             bounds,
-            alone: false,
+            is_standalone: false,
             read_only_mode: true,
             ..ShardConfig::default()
         };

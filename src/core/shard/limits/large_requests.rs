@@ -101,8 +101,9 @@ impl ShardContext {
         }
         // Each stage copies the write and then frees its input. A member of an ensemble keeps a
         // copy to send to the next leader, and the change feed keeps one too.
-        let copies =
-            1 + u64::from(!self.config.alone) + u64::from(self.history.hub().is_recording());
+        let copies = 1
+            + u64::from(!self.config.is_standalone)
+            + u64::from(self.history.hub().is_recording());
         let bytes = copies * body.len() as u64;
         if !self.reserve_memory(conn, bytes)? {
             self.audit.on_rejected(conn, op, body, self.now_ms);

@@ -128,9 +128,13 @@ impl Handshakes {
         }
 
         // The leader may already know a session that this server does not.
-        if !cx.state.session(session).map_or(!cx.config.alone, |known| {
-            same_secret(&known.password, &password)
-        }) {
+        if !cx
+            .state
+            .session(session)
+            .map_or(!cx.config.is_standalone, |known| {
+                same_secret(&known.password, &password)
+            })
+        {
             return cx.send_session_expired(conn);
         }
         cx.submit(

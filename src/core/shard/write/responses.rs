@@ -213,7 +213,7 @@ impl ShardContext {
     /// this is a bug.
     fn on_out_of_order_response(&mut self, conn: &mut ClientConn) {
         assert!(
-            !self.config.alone,
+            !self.config.is_standalone,
             "out-of-order response on connection {:?}",
             conn.id
         );

@@ -22,7 +22,7 @@ const ACCEPTED: &str = "accept-copy";
 impl FileDisk {
     /// If the log of a member may be a copy, returns the path that the operator must `touch` to use
     /// it all the same.
-    pub(crate) fn copied_segment(&self, found: &RecoveredLog) -> Option<String> {
+    pub(crate) fn accept_copy_path(&self, found: &RecoveredLog) -> Option<String> {
         self.is_suspect(found).then(|| self.path(ACCEPTED))
     }
 

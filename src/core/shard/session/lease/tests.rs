@@ -27,7 +27,7 @@ struct TestShard {
 impl TestShard {
     fn new(local_sessions: bool) -> TestShard {
         let config = ShardConfig {
-            alone: false,
+            is_standalone: false,
             local_sessions,
             ..ShardConfig::default()
         };

@@ -22,11 +22,11 @@ use falconer_admin::web::{self, AdminDownload, HttpResponse};
 use falconer_client::SessionTicket;
 use falconer_core::pipeline::BackupSource;
 use falconer_log::disk::Disk;
-use falconer_log::feed::{self, LogReadError};
+use falconer_log::reader::{self, LogReadError};
 use falconer_log::snapshot;
 use falconer_tree::{TreeView, path};
 use falconer_wire::batch::LogPosition;
-use falconer_wire::limits::{FEED_BYTES, SEGMENT_BYTES};
+use falconer_wire::limits::{LOG_READ_BYTES, SEGMENT_BYTES};
 use falconer_wire::request::Request;
 use falconer_wire::zxid::Zxid;
 use falconer_zookeeper::write_snapshot;
@@ -416,7 +416,7 @@ pub(super) async fn node_history(call: Call) -> Outcome {
         let mut history = NodeHistory::new(path);
         let mut after = log_base;
         while after.zxid < end.zxid && !to.is_closed() {
-            let batches = match feed::read(&*disk, &log, after, FEED_BYTES) {
+            let batches = match reader::read(&*disk, &log, after, LOG_READ_BYTES) {
                 Ok(batches) => batches,
                 Err(error) => return drop(to.send(Err(error))),
             };

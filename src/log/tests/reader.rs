@@ -3,7 +3,7 @@
 
 use super::follower::{FollowerLogModel, TestFollower, start};
 use super::sync_driver::{log, run};
-use crate::feed::{self, LogReadError};
+use crate::reader::{self, LogReadError};
 use crate::testing::disk::SimDisk;
 use crate::testing::log_model::{self, CONFIG, batch_of};
 use crate::{Journal, JournalEffect, LogConfig, recovery};
@@ -38,7 +38,7 @@ fn reading_can_start_at_every_position() {
                 .all(|segment| segment.seeks.len() >= 2 || segment.header.sequence == 3)
         );
         for (index, after) in ends.iter().enumerate() {
-            let batches = feed::read(&disk, &map, *after, 25_000).unwrap();
+            let batches = reader::read(&disk, &map, *after, 25_000).unwrap();
             let read: Vec<LogPosition> = batches.iter().map(|batch| batch.position()).collect();
             assert_eq!(
                 read,
@@ -46,7 +46,7 @@ fn reading_can_start_at_every_position() {
                 "position {index}"
             );
         }
-        let all: Vec<LogPosition> = feed::read(&disk, &map, ends[0], usize::MAX)
+        let all: Vec<LogPosition> = reader::read(&disk, &map, ends[0], usize::MAX)
             .unwrap()
             .iter()
             .map(|b| b.position())
@@ -63,7 +63,7 @@ fn positions_that_are_not_in_the_log_are_gone() {
     let map = journal.reader_map();
     let gone = |after: LogPosition| {
         assert_eq!(
-            feed::read(&disk, &map, after, 1000).err(),
+            reader::read(&disk, &map, after, 1000).err(),
             Some(LogReadError::Gone),
             "{after:?}"
         )
@@ -109,14 +109,14 @@ fn only_durable_batches_are_read() {
     };
     log_model::write(&disk, slot, offset, frame.bytes()).unwrap();
     assert_eq!(
-        feed::read(&disk, &journal.reader_map(), ends[3], 1 << 20)
+        reader::read(&disk, &journal.reader_map(), ends[3], 1 << 20)
             .unwrap()
             .len(),
         1
     );
     journal.on_written(op, Ok(()), 0, &mut effects);
     assert_eq!(
-        feed::read(&disk, &journal.reader_map(), ends[3], 1 << 20)
+        reader::read(&disk, &journal.reader_map(), ends[3], 1 << 20)
             .unwrap()
             .len(),
         2
@@ -135,7 +135,7 @@ fn corruption_is_distinguished_from_a_reused_slot() {
         1,
     );
     assert!(matches!(
-        feed::read(&disk, &map, ends[0], 1 << 20),
+        reader::read(&disk, &map, ends[0], 1 << 20),
         Err(LogReadError::Corrupt { .. })
     ));
     disk.flip(
@@ -143,12 +143,15 @@ fn corruption_is_distinguished_from_a_reused_slot() {
         3 * BLOCK_BYTES as u64 + 100,
         1,
     );
-    assert_eq!(feed::read(&disk, &map, ends[0], 1 << 20).unwrap().len(), 12);
+    assert_eq!(
+        reader::read(&disk, &map, ends[0], 1 << 20).unwrap().len(),
+        12
+    );
     // A zeroed header and another slot's header are corruption, not reuse.
     let copy = disk.fork();
     copy.zero(&crate::segment::file_name(first), 0, BLOCK_BYTES as u64);
     assert!(matches!(
-        feed::read(&copy, &map, ends[0], 1 << 20),
+        reader::read(&copy, &map, ends[0], 1 << 20),
         Err(LogReadError::Corrupt { .. })
     ));
     copy.overwrite(
@@ -157,7 +160,7 @@ fn corruption_is_distinguished_from_a_reused_slot() {
         &map.segments[1].header.block(),
     );
     assert!(matches!(
-        feed::read(&copy, &map, ends[0], 1 << 20),
+        reader::read(&copy, &map, ends[0], 1 << 20),
         Err(LogReadError::Corrupt { .. })
     ));
     // Reuse the same files for a different history.
@@ -177,7 +180,7 @@ fn corruption_is_distinguished_from_a_reused_slot() {
         (pointer.position, pointer.position)
     );
     assert_eq!(
-        feed::read(&disk, &journal.reader_map(), pointer.position, 1)
+        reader::read(&disk, &journal.reader_map(), pointer.position, 1)
             .unwrap()
             .len(),
         0
@@ -191,11 +194,11 @@ fn corruption_is_distinguished_from_a_reused_slot() {
         });
     }
     assert_eq!(
-        feed::read(&disk, &map, ends[0], 1 << 20).err(),
+        reader::read(&disk, &map, ends[0], 1 << 20).err(),
         Some(LogReadError::Gone)
     );
     assert_eq!(
-        feed::read(&disk, &journal.reader_map(), pointer.position, usize::MAX)
+        reader::read(&disk, &journal.reader_map(), pointer.position, usize::MAX)
             .unwrap()
             .len(),
         29
@@ -259,7 +262,7 @@ fn reach(config: LogConfig, lags: bool) -> u32 {
     }
     let base = journal.log_base();
     assert_eq!(
-        feed::read(&disk, &journal.reader_map(), base, usize::MAX)
+        reader::read(&disk, &journal.reader_map(), base, usize::MAX)
             .unwrap()
             .last()
             .unwrap()
@@ -344,7 +347,7 @@ fn a_start_scans_few_segments_before_the_snapshot_and_keeps_the_others() {
     let map = Journal::new(&found, config, 2).reader_map();
     for index in (0..70).chain([5, 3, 4]) {
         assert_eq!(
-            feed::read(&disk, &map, ends[index], 1).unwrap()[0].position(),
+            reader::read(&disk, &map, ends[index], 1).unwrap()[0].position(),
             ends[index + 1]
         );
     }
