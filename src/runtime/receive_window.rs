@@ -6,7 +6,7 @@
 //! each buffer itself out of a shared budget:
 //!
 //! * A window follows the input per round trip, as with autotuning, so a long link stays full.
-//! * One socket takes only a part of what the others leave, so a later one can grow too.
+//! * One socket takes only a part of what the others leave. It keeps that part while it is idle.
 //! * A buffer shrinks only if memory runs out, because that drops what its window still allows.
 //! * Once many sockets have the kernel's initial buffer, further ones start with a small one.
 
