@@ -18,7 +18,16 @@ if [[ ! ${falconer_config%/*} -ef $ZOOCFGDIR ]]; then
     . "$falconer_lib/env-scripts.sh"
 fi
 export FALCONER_ENV_SCRIPTS_HAVE_RUN=true ZOO_DATADIR_AUTOCREATE_DISABLE
-export JAVA_TOOL_OPTIONS JDK_JAVA_OPTIONS KAFKA_{HEAP,JVM_PERFORMANCE,JMX,LOG4J}_OPTS KAFKA_OPTS EXTRA_ARGS SERVER_JVMFLAGS JVMFLAGS _JAVA_OPTIONS
+for falconer_name in JAVA_TOOL_OPTIONS JDK_JAVA_OPTIONS KAFKA_{HEAP,JVM_PERFORMANCE,JMX,LOG4J}_OPTS KAFKA_OPTS EXTRA_ARGS \
+    SERVER_JVMFLAGS JVMFLAGS _JAVA_OPTIONS; do
+    # Bash exports no array, and `+=(...)` makes one. ZooKeeper's script uses its first element.
+    if [[ $(declare -p "$falconer_name" 2>/dev/null) = "declare -a"* ]]; then
+        falconer_value=${!falconer_name:-}
+        unset "$falconer_name"
+        declare "$falconer_name=$falconer_value"
+    fi
+    export "${falconer_name?}"
+done
 
 lib=$falconer_lib action=$falconer_action config=$falconer_config
 # shellcheck source-path=SCRIPTDIR source=../lib/common.sh

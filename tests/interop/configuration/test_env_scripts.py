@@ -36,6 +36,7 @@ NOT_PLAIN = [
     'for file in "$ZOOCFGDIR"/conf.d/*.sh; do . "$file"; done',
     'printf -v JVMFLAGS %s "KEY=printed"',
     "declare JVMFLAGS=KEY=declared",
+    "JVMFLAGS=(KEY=first); JVMFLAGS+=(-Xmx1g)",
     'add() { JVMFLAGS+=" $1"; }\nadd KEY=$(echo called)',
     'if grep -q dataDir "$ZOOCFG"; then JVMFLAGS=KEY=found; fi',
     "shift; config=x lib=y IFS=:; echo noise; JVMFLAGS=KEY=$UNSET; false; JVMFLAGS+=last; return 3",
@@ -109,6 +110,25 @@ def test_a_script_means_what_it_means_to_bash(home, script):
         assert value_in(alone) == expected
     else:
         assert alone.returncode == 2 and "java.env:1: " in alone.stderr and "zkServer.sh" in alone.stderr
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("line", [f"export JVMFLAGS={OPTION}=included", ". $ZOOCFGDIR/conf.d/security.sh"])
+def test_a_script_may_be_saved_as_on_windows(home, encoding, line):
+    (home / "java.env").write_text(f"{line}\n\nif true; then\n  A=1\nfi\n", encoding, newline="\r\n")
+    assert value_in(run(home, BIN / "zkServer.sh", "start-foreground")) == "included"
+
+
+def test_such_a_script_is_refused_if_it_asks_where_it_is(home):
+    (home / "java.env").write_text('. "$(dirname "${BASH_SOURCE[0]}")/conf.d/security.sh"\n', newline="\r\n")
+    done = run(home, BIN / "zkServer.sh", "start-foreground")
+    assert (done.returncode, done.stdout) == (2, "") and "carriage returns" in done.stderr
+
+
+def test_a_script_may_replace_the_search_path(home):
+    (home / "zookeeper-env.sh").write_text("export PATH=/opt/java/bin\n")
+    (home / "java.env").write_text(f"JVMFLAGS={OPTION}=found\nPATH=/opt/java/bin\n")
+    assert value_in(run(home, BIN / "zkServer.sh", "start-foreground")) == "found"
 
 
 @pytest.mark.slow
