@@ -1,6 +1,9 @@
 # Functions shared by the scripts in ../bin.
 # shellcheck shell=bash
 
+# shellcheck source-path=SCRIPTDIR source=text.sh
+. "$(dirname "${BASH_SOURCE[0]}")/text.sh"
+
 fail() {
     echo "${0##*/}: $*" >&2
     exit 2
@@ -80,7 +83,7 @@ ask_plaintext() { printf srvr | timeout "${3:-5}" nc "$1" "$2"; }
 # export_client_properties FILE OPTIONS...: passes the TLS and SASL properties in the given JVM options to `falconer` client commands.
 # As in ZooKeeper's client, the keys of the properties file FILE, which may be empty, override them.
 export_client_properties() {
-    local file=$1 words word properties='' jaas='' section=Client
+    local file=$1 text words word properties='' jaas='' section=Client
     # The user's own file for `falconer` replaces the options.
     [[ -n $file || -z ${FALCONER_CLIENT_CONFIG:-} ]] || return 0
     [[ -z $file ]] || export FALCONER_CLIENT_CONFIG=$file
@@ -92,13 +95,20 @@ export_client_properties() {
             -Dzookeeper.client.secure=* | -Dzookeeper.ssl.* | -Dzookeeper.sasl.client=*) properties+=${word#-D}$'\n' ;;
         esac
     done
+    # Java also accepts a second `=` before the file, and a URL.
+    jaas=${jaas#=}
+    jaas=${jaas#file:}
     # JVMFLAGS often names the server's JAAS file. Without a section for clients, ZooKeeper's client does not use SASL.
     if [[ -n $jaas ]] && grep -qsE "^[[:space:]]*${section}[[:space:]]*(\{|$)" "$jaas"; then
         properties+=java.security.auth.login.config=$jaas$'\n'
     fi
     [[ -n $properties && $file != *.toml ]] || return 0
     if [[ -n $file ]]; then
-        properties+=$(cat "$file") || fail "cannot read $file"
+        # In the middle of a file, a byte order mark would hide the first key, which often turns TLS on.
+        text=$(falconer_print_text "$file") || fail "cannot read $file"
+        # A section marks Falconer's own format, which replaces the options.
+        if grep -qa '^[[:space:]]*\[' <<<"$text"; then return 0; fi
+        properties+=$text
     fi
     private_file FALCONER_CLIENT_CONFIG "$properties"
     export FALCONER_CLIENT_CONFIG

@@ -21,9 +21,9 @@ def with_tls(make_server, **more):
     return make_server({"client.portUnification": "true", "admin.enableServer": "false", **stores, **more})
 
 
-def whoami(server, keys, **variables):
+def whoami(server, keys, encoding="utf-8", **variables):
     file = server.home / "client.properties"
-    file.write_text("".join(f"zookeeper.{key}={value}\n" for key, value in keys.items()))
+    file.write_text("".join(f"zookeeper.{key}={value}\n" for key, value in keys.items()), encoding)
     command = [servers.ROOT / "packaging/zookeeper/bin/zookeeper-shell", f"localhost:{server.port}", "-zk-tls-config-file", file]
     environment = {**os.environ, "PATH": f"{servers.BINARY.parent}:{os.environ['PATH']}", **variables}
     return subprocess.run([*command, "-timeout", "3000", "whoami"], env=environment, capture_output=True, text=True, check=False)
@@ -43,6 +43,22 @@ def test_a_client_honours_its_keys(make_server):
 
     stores = {key: value for key, value in JAVA.items() if key != "client.secure"}
     assert "CN=alice" in whoami(server, stores, KAFKA_OPTS="-Dzookeeper.client.secure=true").stdout
+
+
+def test_the_options_of_the_jvm_hide_no_key_of_the_file(make_server):
+    server = with_tls(make_server).start()
+    for encoding in ("utf-8-sig", "utf-16"):
+        done = whoami(server, KAFKA, encoding, KAFKA_OPTS="-Dzookeeper.ssl.hostnameVerification=true")
+        assert "CN=alice" in done.stdout, (encoding, done)
+
+
+def test_a_client_finds_its_login_as_java_does(make_server, tmp_path):
+    jaas = tmp_path / "jaas.conf"
+    jaas.write_text('Client { org.apache.zookeeper.server.auth.DigestLoginModule required username="bob" password="wrong"; };\n')
+    server = with_tls(make_server).start()
+    for name in (jaas, f"={jaas}", f"file:{jaas}", f"file://{jaas}"):
+        done = whoami(server, {}, KAFKA_OPTS=f"-Djava.security.auth.login.config={name}")
+        assert done.returncode == 1 and "DIGEST-MD5" in done.stderr, (name, done)
 
 
 def test_a_client_refuses_what_it_cannot_honour(make_server):
