@@ -339,7 +339,9 @@ const INDIRECT: &[(&str, &str)] = &[
     ),
     (
         "ssl.server.trustStore.location",
-        "Sets `tls.trust`, in place of `ssl.trustStore.location`.",
+        "Sets `tls.trust`. `ssl.trustStore.location` then only verifies the servers that are asked \
+         for their status over a client port. With `ssl.clientAuth=need`, these answer only if \
+         this store admits the asking server's certificate.",
     ),
     (
         "ssl.server.trustStore.password",

@@ -3,10 +3,11 @@
 use crate::PipelinePlacement;
 use crate::settings::*;
 use falconer_auth::tls::{ClientAuth, TlsPolicy};
-use falconer_client::TlsSettings;
+use falconer_client::{Password, TlsSettings};
 use falconer_core::keeper::{KeeperProfile, WriteRules};
 use falconer_host::machine::Machine;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 /// 19 years. The bound keeps sums and multiples of timeouts from overflowing.
 const TICKS_MS_MAX: u64 = 600_000_000_000;
@@ -158,11 +159,38 @@ impl From<TlsSettings> for TlsSection {
             clients: tls.policy.clients,
             versions: tls.policy.versions,
             ciphers: tls.policy.ciphers,
+            trust_for_servers: None,
         }
     }
 }
 
+/// A trust store and the password that opens it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct TrustStoreFile {
+    pub(crate) path: PathBuf,
+    pub(crate) password: Password,
+    pub(crate) password_file: Option<PathBuf>,
+}
+
 impl TlsSection {
+    /// Returns the settings for status requests to the client ports of other servers.
+    pub fn for_status_requests(&self) -> TlsSettings {
+        let Some(store) = self.trust_for_servers.clone() else {
+            return self.tls();
+        };
+        // The other servers may not admit this server's CA, and they verify an optional certificate.
+        let needs_certificate = self.clients == ClientAuth::Need;
+        TlsSettings {
+            certificate: self.certificate.clone().filter(|_| needs_certificate),
+            trust: Some(store.path),
+            trust_password: store.password,
+            trust_password_file: store.password_file,
+            // The lists are those of the clients' CAs.
+            revocations: None,
+            ..self.tls()
+        }
+    }
+
     /// Returns the section in the form that reads and checks the files.
     pub fn tls(&self) -> TlsSettings {
         self.clone().into()

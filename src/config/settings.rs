@@ -4,6 +4,7 @@
 //! settings.
 
 use crate::fourletter::Whitelist;
+use crate::sections::TrustStoreFile;
 use crate::setting::{Field, Setting, declare_settings};
 use crate::syntax::*;
 use crate::{EnsembleConfig, IoRuntime, KeeperFiles, LogFormat, Pinning, PipelinePlacement};
@@ -173,6 +174,9 @@ declare_settings! {
         /// supported suites, which use AES-GCM or ChaCha20.
         #[zoo = "ssl.ciphersuites"]
         ciphers: Vec<String> = Vec::new(), list("comma-separated names");
+    } derived {
+        /// The store that verifies other servers, if `tls.trust` is only for clients.
+        trust_for_servers: Option<TrustStoreFile> = None;
     }
 
     /// Session timing.

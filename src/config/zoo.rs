@@ -5,13 +5,14 @@ use crate::accounts::ZooAuthKeys;
 use crate::builder::{ConfigBuilder, Protection};
 use crate::known::NoEffect;
 use crate::membership::MembershipLines;
+use crate::sections::TrustStoreFile;
 use crate::settings::SETTINGS;
 use crate::zoo_property::{Precedence, Property, PropertySource};
 use crate::{MembershipPath, known, spelling, zoo_values};
+use falconer_client::TlsSettings;
 use falconer_client::config::error::{ConfigError, ConfigLocation};
 use falconer_client::config::properties;
 use falconer_client::config::text_file::read;
-use falconer_client::{Password, TlsSettings};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -229,7 +230,8 @@ fn apply_one<'p>(
     Ok(())
 }
 
-/// Replaces `ssl.trustStore.*` as a whole, because the two stores need not share a password.
+/// Replaces `ssl.trustStore.*` as a whole, because the two stores need not share a password. As in
+/// ZooKeeper, the replaced store still verifies servers.
 fn apply_server_trust(
     given: &BTreeMap<&str, &Property>,
     builder: &mut ConfigBuilder,
@@ -243,8 +245,13 @@ fn apply_server_trust(
         return Ok(());
     }
     let tls = &mut builder.config_mut().tls;
-    tls.trust_password = Password::default();
-    tls.trust_password_file = None;
+    let password = std::mem::take(&mut tls.trust_password);
+    let password_file = tls.trust_password_file.take();
+    tls.trust_for_servers = tls.trust.take().map(|path| TrustStoreFile {
+        path,
+        password,
+        password_file,
+    });
     for (key, setting) in SERVER_TRUST_KEYS {
         if let Some(found) = get(key) {
             builder.set_key(setting, found.value.trim(), &found.key, found.place.clone())?;

@@ -216,9 +216,15 @@ fn for_clients(
     http: Arc<HttpTls>,
 ) -> Result<ReloadPoll, String> {
     let tls = config.tls.tls();
-    let own = tls.clone();
-    let read = move || own.read().map_err(|error| error.to_string());
-    let apply = move |files: &_, load| {
+    let outgoing = config.tls.for_status_requests();
+    let (own, own_outgoing) = (tls.clone(), outgoing.clone());
+    let read = move || -> Result<_, String> {
+        let files = own.read().map_err(|error| error.to_string())?;
+        // A store that only status requests use must not keep the port closed.
+        let outgoing_files = own_outgoing.read().map_err(|error| error.to_string());
+        Ok((files, outgoing_files))
+    };
+    let apply = move |(files, outgoing_files): &(_, Result<_, String>), load| {
         let acceptor: TlsAcceptor = tls.acceptor(files).map_err(|error| error.to_string())?;
         check_fitness(acceptor.validity_problem(now_unix_s()), load)?;
         if acceptor.has_old_lists(now_unix_s()) {
@@ -234,8 +240,11 @@ fn for_clients(
         if !config.client.plaintext {
             // Without a trust store there is no client configuration, and other servers cannot be
             // queried.
-            let client = tls.trust.as_ref().and_then(|_| {
-                tls.client(files)
+            let client = outgoing.trust.as_ref().and_then(|_| {
+                outgoing_files
+                    .as_ref()
+                    .map_err(String::clone)
+                    .and_then(|files| outgoing.client(files).map_err(|error| error.to_string()))
                     .inspect_err(
                         |error| tracing::warn!(%error, "cannot query other servers over TLS"),
                     )

@@ -1,7 +1,9 @@
 """Keys of ZooKeeper's and Kafka's clients, and of newer ZooKeeper servers, that restrict access are honoured or refused."""
 
+import json
 import os
 import subprocess
+import urllib.request
 
 import pytest
 import servers
@@ -84,6 +86,43 @@ def test_only_the_servers_own_trust_store_admits_clients(make_server):
     server = with_tls(make_server, **{"ssl.server.trustStore.location": TLS / "self.pem"}).start()
     codes = [whoami(server, JAVA | {"ssl.keyStore.location": TLS / name}).returncode for name in ("self.pem", "alice.pem")]
     assert codes == [0, 1]
+
+
+def test_the_general_trust_store_still_verifies_other_servers(make_server):
+    """The members list different ports for each other, so only the client port can tell the status of the other one."""
+    pair = [make_server({}), make_server({})]
+    admin_ports = [servers.free_port() for _ in pair]
+    # A member guesses that the other has the same TLS port. The certificate is valid for the second address.
+    hosts = ["127.0.0.2", "127.0.0.1"]
+    for number, server in enumerate(pair, 1):
+        server.data_dir.mkdir()
+        (server.data_dir / "myid").write_text(f"{number}\n")
+        lines = {
+            "dataDir": server.data_dir,
+            "secureClientPort": pair[0].port,
+            "secureClientPortAddress": hosts[number - 1],
+            "admin.serverPort": admin_ports[number - 1],
+            "4lw.commands.whitelist": "*",
+            "ssl.clientAuth": "want",
+            "ssl.keyStore.location": TLS / "server.pem",
+            "ssl.trustStore.location": TLS / "ca.pem",
+            "ssl.server.trustStore.location": TLS / "self.pem",
+            **{f"server.{n}": f"{host}:{servers.free_port()}:{servers.free_port()}" for n, host in enumerate(hosts, 1)},
+        }
+        server.config = server.home / "zoo.cfg"
+        server.config.write_text("".join(f"{key}={value}\n" for key, value in lines.items()))
+        server.spawn()
+
+    def both_have_a_status():
+        try:
+            with urllib.request.urlopen(f"http://127.0.0.1:{admin_ports[0]}/api/ensemble", timeout=10) as response:
+                report = json.load(response)
+        except OSError:
+            return False
+        print(report["findings"])
+        return [bool(seen.get("status")) for seen in report["servers"]] == [True, True]
+
+    wire.eventually(both_have_a_status)
 
 
 @pytest.mark.parametrize(
