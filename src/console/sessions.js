@@ -40,6 +40,8 @@ export function sessions() {
   let filterTimer = 0;
   /** Whether the filter comes from a link, and was not typed. */
   let isLinked = false;
+  /** Whether the link has named a session. It then matches no similar names, even after its last session has ended. */
+  let isExact = false;
   let order = COLUMNS.findIndex(([name]) => name === "Requests");
   const open = new Set();
   const title = h("h1", {}, "Sessions");
@@ -64,12 +66,17 @@ export function sessions() {
   }
 
   function onEnded(id) {
-    if (filter.value.trim() === id) filter.value = "";
-    onFilter();
+    // After Back during the request, the address belongs to another page.
+    if (filter.isConnected && filter.value.trim() === id) {
+      filter.value = "";
+      onFilter();
+    } else {
+      refreshPage();
+    }
   }
 
   function onFilter() {
-    isLinked = false;
+    isLinked = isExact = false;
     // The address and the filter always agree, so an address without a filter removes it.
     history.replaceState(null, "", sessionsLink(filter.value));
     draw();
@@ -83,7 +90,8 @@ export function sessions() {
     const contains = (s) => `${s.id} ${s.address ?? ""} ${s.identity ?? ""} ${s.paths.join(" ")}`.toLowerCase().includes(wanted);
     // A link to 10.0.0.1 does not mean 10.0.0.12.
     const isNamed = (s) => linkNames(s).includes(filter.value);
-    const matches = isLinked && answer.sessions.some(isNamed) ? isNamed : contains;
+    isExact ||= isLinked && [...answer.sessions, ...answer.disconnected].some(isNamed);
+    const matches = isExact ? isNamed : contains;
     const [, value, isNumber] = COLUMNS[order];
     const found = answer.sessions.filter(matches).sort((a, b) => (isNumber ? value(b) - value(a) : value(a).localeCompare(value(b))));
     title.textContent = `${answer.silent.length ? "At least " : ""}${answer.total === 1 ? "1 session" : `${count(answer.total)} sessions`}`;
@@ -108,6 +116,7 @@ export function sessions() {
     element: h("div", {}, title, filter, disconnected, card, rest),
     /** `#/sessions/0x1` shows that one. An identity or a client's address shows its sessions. */
     open(path) {
+      isExact &&= filter.value === path.slice(1);
       filter.value = path.slice(1);
       isLinked = true;
       open.add(filter.value);

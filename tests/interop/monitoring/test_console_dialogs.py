@@ -225,6 +225,16 @@ def test_the_buttons_of_a_node_leave_with_its_address(browser, console):
     assert client.get_children("/app") == ["A"]
 
 
+def test_a_session_that_ends_after_back_leaves_the_address_alone(browser, scene):
+    open_node(browser, scene.server, "/app")
+    action = scene.open("end")
+    delay_responses(browser)
+    action.click()
+    browser.back()
+    wait_for_no_dialog(browser)
+    assert browser.current_url.endswith("#/tree/app")
+
+
 def test_delete_notices_a_new_acl_and_new_data_below(browser, console):
     server, client = console
     client.create("/app/group/leaf", makepath=True)

@@ -11,7 +11,7 @@ import wire
 from admin_client import get_json, session_id, wait_until_ready
 from slow_links import SlowEnsemble, Speed
 from test_console import Keys, click, press, resize, see, shoot
-from test_console_data import open_node, sign_in, visit
+from test_console_data import open_node, sign_in, submit, visit
 from test_console_edits import PRIVATE, find
 
 pytestmark = test_console.pytestmark
@@ -218,6 +218,22 @@ def test_an_identity_leads_to_its_sessions(browser, console):
     see(browser, session_id(namesake))
     assert find(browser, "input[type=search]").get_attribute("value") == ""
     shoot(browser, "sessions-identities")
+
+
+def test_ending_the_sessions_of_an_identity_brings_up_no_others(browser, console):
+    server, _ = console
+    sessions = [wire.open_session(server.port, timeout_ms=120_000) for _ in range(3)]
+    for session, user in zip(sessions, (b"job", b"job", b"job2"), strict=True):
+        session.auth("digest", user + b":secret")
+    visit(browser, server, "sessions/digest:job")
+    see(browser, "4 sessions")
+    for ended, session in enumerate(sessions[:2], 1):
+        find(browser, f"[id='{session_id(session)}']").click()
+        press(browser, "End session …")
+        submit(browser, "End session")
+        see(browser, f"{4 - ended} sessions")
+        assert "digest:job2" not in find(browser, "main").text
+    see(browser, "No connected session matches.")
 
 
 @pytest.mark.parametrize("size", ["desk", "phone"])
