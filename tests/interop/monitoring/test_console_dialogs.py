@@ -235,6 +235,21 @@ def test_a_session_that_ends_after_back_leaves_the_address_alone(browser, scene)
     assert browser.current_url.endswith("#/tree/app")
 
 
+def test_the_name_to_type_is_shown_whole_on_a_phone(browser, console):
+    server, client = console
+    name = "two  spaces-" + "0123456789abcdef" * 4
+    for number in range(11):
+        client.create(f"/{name}/{number}", makepath=True)
+    resize(browser, "phone")
+    visit(browser, server, f"tree/{name}")
+    press(browser, "Delete")
+    see(browser, "11 descendants", "dialog")
+    shoot(browser, "delete-phone")
+    assert find(browser, "dialog label").get_property("innerText") == f"Type {name} to confirm"
+    box = find(browser, "dialog")
+    assert box.get_property("scrollWidth") == box.get_property("clientWidth")
+
+
 def test_delete_notices_a_new_acl_and_new_data_below(browser, console):
     server, client = console
     client.create("/app/group/leaf", makepath=True)
