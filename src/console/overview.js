@@ -77,8 +77,8 @@ export function overview() {
   return {
     element: h("div", {}, top, findings, cards, h("div.charts", {}, charts.map((one) => one.element)), partial, saved.element),
     async refresh() {
-      const [ensemble, line] = await Promise.all([ask("ensemble"), points()]);
       saved.refresh();
+      const [ensemble, line] = await Promise.all([ask("ensemble"), points()]);
       rememberConsoles(ensemble);
       renew(top, headline(ensemble));
       findings.hidden = !ensemble.findings.length;

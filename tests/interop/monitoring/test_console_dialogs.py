@@ -14,7 +14,7 @@ from kazoo.security import make_digest_acl
 from selenium.webdriver import ActionChains
 from test_console import By, Keys, button, fill, press, resize, see, shoot
 from test_console_access import type_keys, wait_for_no_dialog
-from test_console_data import open_node, submit, visit
+from test_console_data import open_node, sign_in, submit, visit
 from test_console_edits import ACL_CARD, PRIVATE, find
 
 pytestmark = test_console.pytestmark
@@ -202,6 +202,16 @@ def test_cancel_aborts_a_sign_in(browser, console):
     type_keys(browser, Keys.ESCAPE)
     wait_for_no_dialog(browser)
     assert browser.execute_script("return sessionStorage.length") == 0
+
+
+def test_the_backup_card_follows_a_sign_in_at_once(browser, console):
+    server, _ = console
+    find(browser, "#identity").click()
+    see(browser, "Sign in to download or restore a backup")
+    browser.execute_script("""const send = fetch;
+        fetch = (url, options) => (url === "api/ensemble" ? new Promise(() => {}) : send(url, options));""")
+    sign_in(browser, server)
+    assert "Download a backup" in find(browser, ".backup").text
 
 
 def test_the_buttons_of_a_node_leave_with_its_address(browser, console):
