@@ -1,9 +1,9 @@
 // Keeps the rest of a double click, or a key that is held down, from acting on whatever the first click or press has put there.
 
-export function ignoreStrayRepeats() {
+function keepOnFirstTarget(type) {
   let firstTarget = null;
 
-  function onClick(event) {
+  function onMouse(event) {
     // `detail` counts the clicks in quick succession.
     if (event.detail <= 1) {
       firstTarget = event.target;
@@ -13,10 +13,16 @@ export function ignoreStrayRepeats() {
     }
   }
 
-  function onKey(event) {
-    if (event.repeat && event.key === "Enter" && !event.target.matches("textarea")) event.preventDefault();
-  }
+  addEventListener(type, onMouse, { capture: true });
+}
 
-  addEventListener("click", onClick, { capture: true });
+function onKey(event) {
+  if (event.repeat && event.key === "Enter" && !event.target.matches("textarea")) event.preventDefault();
+}
+
+export function ignoreStrayRepeats() {
+  // The press alone moves the focus, and so decides where the next keys go.
+  keepOnFirstTarget("mousedown");
+  keepOnFirstTarget("click");
   addEventListener("keydown", onKey, { capture: true });
 }

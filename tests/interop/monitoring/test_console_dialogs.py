@@ -179,6 +179,12 @@ def test_a_double_click_removes_one_acl_entry(browser, console):
     assert client.get_acls("/node")[0] == acl[1:]
 
 
+def test_a_double_click_leaves_the_focus_in_a_new_acl_entry(browser, scene):
+    scene.open("acl")
+    double_click(browser, button(browser, "Add entry", "dialog"))
+    assert browser.switch_to.active_element == find(browser, "dialog li:nth-child(2) [aria-label=ID]")
+
+
 def test_a_key_that_is_held_down_confirms_nothing(browser, scene):
     action = scene.open("delete")
     browser.execute_script("arguments[0].focus()", action)
