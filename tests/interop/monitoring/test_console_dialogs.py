@@ -14,7 +14,7 @@ from kazoo.security import make_digest_acl
 from selenium.webdriver import ActionChains
 from test_console import By, Keys, button, fill, press, resize, see, shoot
 from test_console_access import type_keys, wait_for_no_dialog
-from test_console_data import open_node, submit, visit
+from test_console_data import open_node, sign_in, submit, visit
 from test_console_edits import ACL_CARD, PRIVATE, find
 
 pytestmark = test_console.pytestmark
@@ -179,6 +179,12 @@ def test_a_double_click_removes_one_acl_entry(browser, console):
     assert client.get_acls("/node")[0] == acl[1:]
 
 
+def test_a_double_click_leaves_the_focus_in_a_new_acl_entry(browser, scene):
+    scene.open("acl")
+    double_click(browser, button(browser, "Add entry", "dialog"))
+    assert browser.switch_to.active_element == find(browser, "dialog li:nth-child(2) [aria-label=ID]")
+
+
 def test_a_key_that_is_held_down_confirms_nothing(browser, scene):
     action = scene.open("delete")
     browser.execute_script("arguments[0].focus()", action)
@@ -204,6 +210,16 @@ def test_cancel_aborts_a_sign_in(browser, console):
     assert browser.execute_script("return sessionStorage.length") == 0
 
 
+def test_the_backup_card_follows_a_sign_in_at_once(browser, console):
+    server, _ = console
+    find(browser, "#identity").click()
+    see(browser, "Sign in to download or restore a backup")
+    browser.execute_script("""const send = fetch;
+        fetch = (url, options) => (url === "api/ensemble" ? new Promise(() => {}) : send(url, options));""")
+    sign_in(browser, server)
+    assert "Download a backup" in find(browser, ".backup").text
+
+
 def test_the_buttons_of_a_node_leave_with_its_address(browser, console):
     server, client = console
     client.create("/app/A/child", makepath=True)
@@ -223,6 +239,31 @@ def test_the_buttons_of_a_node_leave_with_its_address(browser, console):
     see(browser, "Delete /app/B?", "dialog")
     submit(browser, "Delete node")
     assert client.get_children("/app") == ["A"]
+
+
+def test_a_session_that_ends_after_back_leaves_the_address_alone(browser, scene):
+    open_node(browser, scene.server, "/app")
+    action = scene.open("end")
+    delay_responses(browser)
+    action.click()
+    browser.back()
+    wait_for_no_dialog(browser)
+    assert browser.current_url.endswith("#/tree/app")
+
+
+def test_the_name_to_type_is_shown_whole_on_a_phone(browser, console):
+    server, client = console
+    name = "two  spaces-" + "0123456789abcdef" * 4
+    for number in range(11):
+        client.create(f"/{name}/{number}", makepath=True)
+    resize(browser, "phone")
+    visit(browser, server, f"tree/{name}")
+    press(browser, "Delete")
+    see(browser, "11 descendants", "dialog")
+    shoot(browser, "delete-phone")
+    assert find(browser, "dialog label").get_property("innerText") == f"Type {name} to confirm"
+    box = find(browser, "dialog")
+    assert box.get_property("scrollWidth") == box.get_property("clientWidth")
 
 
 def test_delete_notices_a_new_acl_and_new_data_below(browser, console):
