@@ -97,18 +97,6 @@ pub(crate) struct MixEntry {
     pub sequential: bool,
 }
 
-impl MixEntry {
-    pub(crate) fn single(kind: OperationKind) -> MixEntry {
-        MixEntry {
-            kind,
-            weight: 1,
-            ops: one_to_one(),
-            ephemeral: false,
-            sequential: false,
-        }
-    }
-}
-
 fn one_to_one() -> [u32; 2] {
     [1, 1]
 }

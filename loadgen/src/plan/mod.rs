@@ -22,13 +22,13 @@ use crate::process::ProcessMonitor;
 use crate::progress::ProgressDisplay;
 use crate::server::Server;
 use crate::server_metrics::{MetricsPage, find_metrics_page};
-use crate::spec::{MixEntry, OperationKind, Recipe, WatchCounts, WorkloadSpec};
-use crate::stats::{Op, Violation, ViolationKind};
+use crate::spec::{Recipe, WorkloadSpec};
+use crate::stats::{Violation, ViolationKind};
 use crate::trace::StartNode;
 use crate::worker::WorkerSettings;
 use crate::workload::{
     BLOCK_BYTES, FILLED_LEAVES, Feed, FeedShared, Fill, Filler, FinalCheck, Holders, Lock, Mix,
-    MixPlan, Queue, Storm, TablePaths, Workload,
+    MixPlan, Queue, Registry, Storm, TablePaths, Workload,
 };
 use falconer_client::Password;
 use falconer_host::process::raise_open_files;
@@ -292,10 +292,11 @@ impl<'a> RunPlan<'a> {
 
     /// Performs the run, including setup and cleanup.
     pub(crate) fn execute(&self, observer: &mut RunObserver<'_>) -> Result<RunResult, PlanError> {
-        use Recipe::{Lock, Queue, Replay, Storm};
-        if self.reconnects() && matches!(self.spec.recipe, Lock | Queue | Storm | Replay) {
-            let text = "--reconnect and --at do not apply to a trace or to the recipes lock, queue \
-                        and storm, which cannot recover from a connection loss";
+        use Recipe::{Lock, Queue, Registry, Replay, Storm};
+        if self.reconnects() && matches!(self.spec.recipe, Lock | Queue | Registry | Storm | Replay)
+        {
+            let text = "--reconnect and --at do not apply to a trace or to the recipes lock, queue, \
+                        registry and storm, which cannot recover from a connection loss";
             return Err(PlanError::Refused(text.into()));
         }
         if let Some(start_at) = self.start_at {
@@ -508,18 +509,16 @@ impl<'a> RunPlan<'a> {
         )
     }
 
-    /// Every connection writes its own keys, and watches those of others.
-    fn registry(&self, part: u32) -> Mix {
-        let plan = self.mix(part);
-        Mix::new(MixPlan {
-            operations: vec![MixEntry::single(OperationKind::Set)],
-            watch: WatchCounts {
-                data: self.spec.watches.min(plan.keys.len() as u32),
-                ..WatchCounts::default()
-            },
-            watch_op: Op::Get,
-            ..plan
-        })
+    fn registry(&self, part: u32) -> Registry {
+        let numbers = self.numbers(part);
+        let keys = self.keys_of(&numbers);
+        Registry::new(
+            self.paths(),
+            self.spec.size.clone(),
+            keys,
+            numbers.len(),
+            self.spec.watches,
+        )
     }
 
     fn mix(&self, part: u32) -> MixPlan {
@@ -534,7 +533,6 @@ impl<'a> RunPlan<'a> {
             operations: self.spec.operation.clone(),
             pick: self.spec.pick,
             watch: self.spec.watch,
-            watch_op: Op::Watch,
             access: self.access(),
             one_server: self.target.servers.len() == 1,
             seed: self.load.seed,

@@ -85,7 +85,7 @@ pub(crate) enum MixSent {
 }
 
 impl MixSent {
-    fn op(self, watch_op: Op) -> Op {
+    fn op(self) -> Op {
         match self {
             MixSent::Get { .. } | MixSent::GetCreated { .. } => Op::Get,
             MixSent::Exists { .. } => Op::Exists,
@@ -98,7 +98,7 @@ impl MixSent {
             | MixSent::MultiCreate { .. }
             | MixSent::MultiDelete { .. } => Op::Multi,
             MixSent::MultiGet { .. } => Op::MultiRead,
-            MixSent::Watch(_) => watch_op,
+            MixSent::Watch(_) => Op::Watch,
         }
     }
 }
@@ -174,8 +174,6 @@ pub(crate) struct MixPlan {
     pub operations: Vec<MixEntry>,
     pub pick: KeyDistribution,
     pub watch: WatchCounts,
-    /// The type under which the requests for watches are reported.
-    pub watch_op: Op,
     pub access: EncodedAcl,
     /// True with a single server, where a version seen by one connection must be visible to all.
     pub one_server: bool,
@@ -667,7 +665,7 @@ impl Workload for Mix {
 
     fn reply(&mut self, handle: &mut ConnectionHandle<'_, MixSent>, reply: &Reply<'_, MixSent>) {
         let result = self.check(handle, reply);
-        handle.ended(reply.context.op(self.plan.watch_op), reply.timing, result);
+        handle.ended(reply.context.op(), reply.timing, result);
     }
 
     fn opened(&mut self, handle: &mut ConnectionHandle<'_, MixSent>) {

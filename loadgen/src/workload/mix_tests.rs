@@ -7,7 +7,7 @@ use crate::content::{Content, Directories, NodePaths, SizeDistribution};
 use crate::meter::{Meter, SharedRunState};
 use crate::operation::{OpTiming, Reply, Session};
 use crate::spec::{KeyDistribution, MixEntry, OperationKind, WatchCounts};
-use crate::stats::{Op, ViolationKind};
+use crate::stats::ViolationKind;
 use falconer_wire::code::Code;
 use falconer_wire::jute::{write_buffer, write_i32, write_string};
 use falconer_wire::record::Stat;
@@ -27,8 +27,11 @@ struct MixFixture {
 
 fn fixture(kind: &[OperationKind], one_server: bool) -> MixFixture {
     let operation = |&kind| MixEntry {
+        kind,
+        weight: 1,
         ops: [2, 2],
-        ..MixEntry::single(kind)
+        ephemeral: false,
+        sequential: false,
     };
     let plan = MixPlan {
         paths: NodePaths {
@@ -44,7 +47,6 @@ fn fixture(kind: &[OperationKind], one_server: bool) -> MixFixture {
         operations: kind.iter().map(operation).collect(),
         pick: KeyDistribution::Uniform,
         watch: WatchCounts::default(),
-        watch_op: Op::Watch,
         access: EncodedAcl::new(&[]).unwrap(),
         one_server,
         seed: 1,

@@ -102,3 +102,10 @@ def test_a_stall_in_the_warm_up_adds_nothing(server, tmp_path):
     with faulty(server.port, stall) as address:
         run = json.loads(loadgen(*load, "--at", "0s", f"touch {tmp_path}/measuring", "--server", address, "--json"))
     assert run["ops_per_s"] <= 505
+
+
+def test_a_registry_counts_its_writes_and_reads_but_not_its_events(server):
+    flags = ["-c", 4, "-k", 4, *MODES["closed"], "--keep", "--skip-final-check"]
+    run, received = counted(server, "registry", *flags, "--server", server.hosts)
+    assert_honest(run, received)
+    assert set(run["operations"]) == {"get", "set", "notify"}
