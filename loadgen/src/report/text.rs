@@ -191,9 +191,11 @@ fn latency_lines(f: &mut String, report: &Report) {
         let _ = writeln!(f, "  service      {}", quantiles(service));
     }
     if report.named_latencies().count() > 1 {
+        let lengths = report.named_latencies().map(|(name, _)| name.len());
+        let width = lengths.fold(10, usize::max);
         for (name, latency) in report.named_latencies() {
             let count = si(latency.ops as f64);
-            let _ = writeln!(f, "    {name:10} {}  ({count})", quantiles(latency));
+            let _ = writeln!(f, "    {name:width$} {}  ({count})", quantiles(latency));
         }
     }
     if report.servers.len() > 1 {

@@ -46,7 +46,15 @@ def test_a_skewed_choice_is_used_by_several_steps_and_a_write_depends_on_the_ver
     logs = [client.children(f"{ROOT}/t/{table}/log")[0] for table in range(10)]
     assert versions == [len(log) for log in logs] and all(name.startswith(f"{table}-") for table, log in enumerate(logs) for name in log)
     assert versions[0] > 2 * max(versions[5:]) and sum(versions) < counts(run)["set"], "table 0 is hot, and some writers lost"
-    assert run["tasks"]["commit"]["ops"] >= counts(run)["set"] - 6
+    committed, aborted = (run["tasks"][name]["ops"] for name in ("commit", "commit-aborted"))
+    assert committed <= sum(versions) and committed + aborted >= counts(run)["set"] - 6
+
+
+def test_a_task_that_never_reaches_its_end_meets_no_objective(server, workload):
+    steps = '[{ do = "get", path = "/typo", allow = ["NoNode"] }, { do = "set", path = "/typo" }]'
+    file = workload(f'[[task]]\nname = "commit"\nsteps = {steps}')
+    text = loadgen(file, "-c", 1, "-w", 0, "--ops", 20, "--assert", "commit.p99<60s", "--server", server.hosts, status=3)
+    assert "FAILED commit.p99<60s: not measured" in text and "commit-aborted" in text
 
 
 def test_a_pause_holds_its_actor_back_but_is_no_latency_and_does_not_delay_the_end(server, workload):

@@ -267,6 +267,18 @@ impl Tasks {
         self.release(handle, index);
     }
 
+    /// Ends a task after an allowed error. Under its own name, it would pass for work that was done.
+    fn abort(&mut self, handle: &mut Handle<'_>, index: usize) {
+        let actor = &self.actors[index];
+        if let Some(name) = &self.tasks[actor.task].name {
+            let name = format!("{name}-aborted");
+            handle
+                .meter
+                .task_done(&name, actor.task_timing, handle.now_ns);
+        }
+        self.release(handle, index);
+    }
+
     fn release(&mut self, handle: &mut Handle<'_>, index: usize) {
         self.actors[index].state = ActorState::Idle;
         self.idle[handle.index].push_back(index);
@@ -291,7 +303,7 @@ impl Tasks {
             actor.step += 1;
             self.proceed(handle, index);
         } else {
-            self.complete(handle, index);
+            self.abort(handle, index);
         }
     }
 
