@@ -14,7 +14,7 @@ use crate::profile::Profile;
 use crate::security::Security;
 use crate::server::Server;
 use crate::side::{Side, parse_side};
-use crate::spec::{OperationKind, WorkloadSpec};
+use crate::spec::{OperationKind, Recipe, WorkloadSpec};
 use crate::unused_flags::{NOT_FOR_RATINGS, NOT_FOR_TRACES};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use falconer_client::blocking::error::CliError;
@@ -630,6 +630,10 @@ impl LoadArgs {
         set(&mut spec.depth, self.depth);
         set(&mut spec.idle_watchers, self.idle_watchers);
         if let Some(size) = self.size {
+            let has_only_sessions = matches!(spec.recipe, Recipe::Storm | Recipe::Idle);
+            if has_only_sessions && spec.keys == 0 && spec.population == 0 {
+                return Err("--size has no effect on a workload without nodes".into());
+            }
             spec.size = SizeDistribution::Fixed(size);
         }
         if let Some(percent) = self.read_percent {
@@ -811,6 +815,8 @@ mod tests {
             "nonsense",
             "write --consumers 5",
             "feed --size 4",
+            "storm --size 4",
+            "idle --size 4",
             "feed -c 20 -k 10",
             "create --read-percent 5",
             "read --root /",

@@ -8,6 +8,7 @@ use crate::group::{self, GroupSpec};
 use crate::stats::Op;
 use crate::trace::TraceFile;
 use serde::Deserialize;
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 /// The default limit on the requests in flight of one replayed session.
@@ -561,7 +562,11 @@ impl WorkloadSpec {
         if !self.has_tasks() {
             return Err("`node` needs a `task` or a `group`".into());
         }
+        let mut names = HashSet::new();
         for group in self.groups() {
+            if !names.insert(group.name.clone()) {
+                return Err(format!("two groups have the name {:?}", group.name));
+            }
             group.validate().map_err(|why| match group.name.as_str() {
                 "" => why,
                 name => format!("group {name}: {why}"),

@@ -189,6 +189,7 @@ def test_an_insert_goes_on_after_losing_any_of_its_writes(server, base, number):
         ('group = [{ name = "a", connections = 1, watch = [{ kind = "data", path = "/{1..2}", count = 3 }] }]', "between 1 and 2"),
         ('group = [{ name = "a", connections = 1, watch = [{ kind = "data", path = "/{n}" }] }]', "outside a task"),
         ('group = [{ name = "a", connections = 1 }, { name = "b", connections = 0 }]', "group b: it needs at least one connection"),
+        ('group = [{ name = "a", connections = 1 }, { name = "a", connections = 1 }]', 'two groups have the name "a"'),
     ],
 )
 def test_a_mistake_in_a_file_is_named(server, workload, text, message):
