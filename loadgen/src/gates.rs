@@ -183,6 +183,12 @@ impl Gates {
 impl Gate {
     fn failures(&self, report: &Report) -> Option<String> {
         let Some(value) = self.field.of(report) else {
+            if matches!(self.field, GateField::Worst) {
+                return Some(format!(
+                    "{}: not measured, because the run had no whole second",
+                    self.text
+                ));
+            }
             let names: Vec<&str> = report.histograms.keys().map(String::as_str).collect();
             return Some(format!(
                 "{}: not measured in this run, which has latencies for {}",

@@ -104,6 +104,11 @@ def test_a_stall_in_the_warm_up_adds_nothing(server, tmp_path):
     assert run["ops_per_s"] <= 505
 
 
+def test_a_run_below_one_second_has_no_worst_second(server):
+    text = loadgen("write", "-c", 1, "-k", 1, *MODES["closed"], "--server", server.hosts, "--assert", "worst>0", status=3)
+    assert "FAILED worst>0: not measured, because the run had no whole second" in text
+
+
 def test_a_registry_counts_its_writes_and_reads_but_not_its_events(server):
     flags = ["-c", 4, "-k", 4, *MODES["closed"], "--keep", "--skip-final-check"]
     run, received = counted(server, "registry", *flags, "--server", server.hosts)
