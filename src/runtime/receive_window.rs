@@ -6,8 +6,9 @@
 //! each buffer itself out of a shared budget:
 //!
 //! * A window follows the input per round trip, as with autotuning, so a long link stays full.
-//! * One socket takes only a part of what the others leave. It keeps that part while it is idle.
-//! * A buffer shrinks only if memory runs out, because that drops what its window still allows.
+//! * One socket takes only a part of what the others leave.
+//! * Shrinking a buffer drops what its window still allows. It is done only if memory runs out, or
+//!   if idle long links leave too little for others.
 //! * Once many sockets have the kernel's initial buffer, further ones start with a small one.
 
 use crate::os::{memory, sys};
@@ -97,9 +98,9 @@ impl ReceiveBudget {
     }
 
     /// Returns by how much a socket's buffer may have grown, if it has `own_bytes` of the budget.
-    fn share_bytes(&self, own_bytes: u64, round_trip: Duration) -> u64 {
+    fn share_bytes(&self, own_bytes: u64, is_long_link: bool) -> u64 {
         let others_bytes = self.granted_bytes() - own_bytes;
-        if round_trip > ROUND_TRIP_MIN {
+        if is_long_link {
             self.total_bytes().saturating_sub(others_bytes) / LONG_LINK_DIVISOR
         } else {
             (self.total_bytes() / 2).saturating_sub(others_bytes) / SHORT_LINK_DIVISOR
@@ -121,6 +122,9 @@ pub(crate) struct ReceiveWindow {
     window_bytes: u64,
     unchecked_bytes: u64,
     rate: InputRate,
+    is_long_link: bool,
+    /// The largest window that the input has called for since the last review.
+    needed_bytes: u64,
 }
 
 impl ReceiveWindow {
@@ -138,6 +142,8 @@ impl ReceiveWindow {
             window_bytes: initial_buffer_bytes / BUFFER_FACTOR,
             unchecked_bytes: 0,
             rate: InputRate::new(Instant::now()),
+            is_long_link: false,
+            needed_bytes: 0,
         })
     }
 
@@ -152,8 +158,12 @@ impl ReceiveWindow {
         let round_trip = sys::shortest_round_trip(socket).clamp(ROUND_TRIP_MIN, ROUND_TRIP_MAX);
         let bytes = std::mem::take(&mut self.unchecked_bytes);
         let needed_bytes = GROWTH_FACTOR * self.rate.add(bytes, round_trip, Instant::now());
+        self.needed_bytes = self.needed_bytes.max(needed_bytes);
+        self.is_long_link = round_trip > ROUND_TRIP_MIN;
 
-        let share_bytes = self.budget.share_bytes(self.granted_bytes, round_trip);
+        let share_bytes = self
+            .budget
+            .share_bytes(self.granted_bytes, self.is_long_link);
         let allowed_bytes = (self.initial_buffer_bytes + share_bytes) / BUFFER_FACTOR;
         let window_bytes = needed_bytes.min(allowed_bytes);
 
@@ -169,13 +179,22 @@ impl ReceiveWindow {
         true
     }
 
-    /// Returns to the initial window if memory is running out. Call every second for a window that
+    /// Returns to the initial window if its memory is needed. Call every second for a window that
     /// has grown. Returns whether it has kept its size.
     ///
     /// The client may still send what the larger window allowed, however long it has been idle. The
     /// kernel drops what exceeds the buffer, and TCP waits at least 200 ms before it sends it again.
-    pub(crate) fn review(&mut self, socket: &OwnedFd) -> bool {
-        if self.budget.granted_bytes() <= 2 * self.budget.total_bytes() {
+    pub(crate) fn review(&mut self, socket: &OwnedFd, is_paused: bool) -> bool {
+        let needed_bytes = std::mem::take(&mut self.needed_bytes);
+        let is_unused = !is_paused && needed_bytes < self.window_bytes / 4;
+        let total_bytes = self.budget.total_bytes();
+        // Only long links can take the whole budget, and a later one would crawl without its share.
+        let granted_bytes_max = if is_unused && self.is_long_link {
+            total_bytes / 4 * 3
+        } else {
+            total_bytes * 2
+        };
+        if self.budget.granted_bytes() <= granted_bytes_max {
             return true;
         }
 

@@ -166,3 +166,16 @@ def test_a_long_link_gets_its_window_after_a_crowd_has_gone_idle(memory_limit, m
         pipeline(far, 200)
     # In such a crowd, the initial buffer is 16 KiB.
     assert link.peak_bytes > MIB
+
+
+@RESOURCES
+@pytest.mark.needs("root")
+@isolated
+def test_idle_long_links_leave_a_window_for_a_later_one(memory_limit, make_server):
+    link = LongLink()
+    server = make_server(LIMITED, prefix=memory_limit(128)).start()
+    with kazoo_clients(f"{link.FAR}:{server.port}", 17) as (later, *crowd):
+        pipeline(crowd, 40)
+        link.peak_bytes = 0
+        pipeline([later], 200)
+    assert link.peak_bytes > MIB

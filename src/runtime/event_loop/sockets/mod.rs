@@ -409,7 +409,7 @@ impl ClientSockets {
         read_bytes
     }
 
-    /// Shrinks the receive windows if memory runs out, if a review is due.
+    /// Shrinks the receive windows whose memory is needed, if a review is due.
     pub(super) fn review_windows(&mut self, now_ms: u64) {
         if now_ms < self.review_ms {
             return;
@@ -419,7 +419,7 @@ impl ClientSockets {
         for conn in std::mem::take(&mut self.grown) {
             if let Some(socket) = self.get(conn)
                 && let Some(window) = &mut socket.window
-                && window.review(&socket.fd)
+                && window.review(&socket.fd, !socket.wanted)
             {
                 self.grown.insert(conn);
             }
