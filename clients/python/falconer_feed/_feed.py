@@ -21,8 +21,13 @@ from ._request import Request, Server, check_start, parse_servers
 
 log = logging.getLogger("falconer_feed")
 RETRY_DELAY_MIN_S, RETRY_DELAY_MAX_S = 0.05, 1.0
-# OpenSSL's X509_V_ERR_CA_CERT_MISSING_KEY_USAGE. Python verifies strictly, so it refuses a CA that other clients accept.
-CA_WITHOUT_KEY_USAGE = 92
+# Python verifies strictly, so it refuses certificates that other clients accept. The keys are OpenSSL's X509_V_ERR_* codes.
+STRICTNESS_REMEDIES = {
+    85: "issue the server's certificate again with authorityKeyIdentifier=keyid",
+    86: "sign the CA's certificate again with subjectKeyIdentifier=hash",
+    89: "sign the CA's certificate again with basicConstraints=critical,CA:TRUE",
+    92: "sign the CA's certificate again with keyUsage=keyCertSign",
+}
 # The alerts by which a server rejects a handshake, as OpenSSL names them.
 TLS_REJECTIONS = {
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": "requires a client certificate",
@@ -208,7 +213,7 @@ class Feed:
             else:
                 yield from _client_port.read_events(self._socket, server, self._request, self._start)
         except ssl.SSLCertVerificationError as error:
-            remedy = "; sign the CA's certificate again with keyUsage=keyCertSign" if error.verify_code == CA_WITHOUT_KEY_USAGE else ""
+            remedy = f"; {STRICTNESS_REMEDIES[error.verify_code]}" if error.verify_code in STRICTNESS_REMEDIES else ""
             raise Rejected(f"cannot verify the certificate of {server}: {error.verify_message}{remedy}") from error
         except ssl.SSLError as error:
             if error.reason not in TLS_REJECTIONS:

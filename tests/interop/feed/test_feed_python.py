@@ -192,25 +192,49 @@ def test_a_password_on_the_admin_port_gives_only_its_own_identity(make_server):
         snapshot_paths(url, auth=("super", "wrong"))
 
 
-def test_a_ca_without_a_key_usage_is_refused_until_it_is_signed_again(make_server, tmp_path):
-    def run(script):
-        subprocess.run(["bash", "-ec", script], cwd=tmp_path, check=True)
+NEW_CERTIFICATE = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc"
 
-    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc"
-    run(f"""
-        {request} -subj /CN=CA -keyout ca.key -out ca.pem
-        {request} -subj /CN=server -keyout server.pem -out server.crt -CA ca.pem -CAkey ca.key \
-            -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:localhost
-        cat server.crt >>server.pem
-    """)
-    server = make_server(tls_settings(ssl__keyStore__location=tmp_path / "server.pem", ssl__clientAuth="none")).start()
+
+def serve_with_own_ca(make_server, directory, ca_options, server_options=""):
+    """Returns the address of a server whose certificate is signed by ca.pem. root.pem is a CA that Python accepts."""
+    script = f"""
+        {NEW_CERTIFICATE} -subj /CN=root -keyout root.key -out root.pem -addext keyUsage=keyCertSign
+        {NEW_CERTIFICATE} -subj /CN=CA -keyout ca.key -out ca.pem {ca_options}
+        {NEW_CERTIFICATE} -subj /CN=server -keyout server.pem -out server.crt -CA ca.pem -CAkey ca.key \
+            -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:localhost {server_options}
+        cat server.crt ca.pem >>server.pem
+    """
+    subprocess.run(["bash", "-ec", script], cwd=directory, check=True)
+    server = make_server(tls_settings(ssl__keyStore__location=directory / "server.pem", ssl__clientAuth="none")).start()
     connect(server.port).create("/bob")
-    address = f"localhost:{server.settings['secureClientPort']}"
-    with pytest.raises(Rejected, match="sign the CA's certificate again"):
-        snapshot_paths(address, tls=ssl.create_default_context(cafile=tmp_path / "ca.pem"))
+    return f"localhost:{server.settings['secureClientPort']}"
 
-    run("openssl x509 -in ca.pem -key ca.key -preserve_dates -extfile <(echo keyUsage=critical,keyCertSign,cRLSign) -out new-ca.pem")
+
+@pytest.mark.parametrize(
+    ("options", "trusted", "remedy"),
+    [
+        pytest.param("", "ca.pem", "keyUsage", id="no key usage"),
+        pytest.param("-addext basicConstraints=CA:TRUE -addext keyUsage=keyCertSign", "ca.pem", "basicConstraints", id="not critical"),
+        pytest.param("-CA root.pem -CAkey root.key", "root.pem", "keyUsage", id="intermediate"),
+    ],
+)
+def test_a_lax_ca_is_refused_until_it_is_signed_again(make_server, tmp_path, options, trusted, remedy):
+    address = serve_with_own_ca(make_server, tmp_path, options)
+    with pytest.raises(Rejected, match=f"sign the CA's certificate again with {remedy}"):
+        snapshot_paths(address, tls=ssl.create_default_context(cafile=tmp_path / trusted))
+
+    script = """
+        printf '%s\\n' basicConstraints=critical,CA:TRUE keyUsage=critical,keyCertSign,cRLSign >extensions
+        openssl x509 -in ca.pem -key ca.key -preserve_dates -extfile extensions -out new-ca.pem
+    """
+    subprocess.run(["bash", "-ec", script], cwd=tmp_path, check=True)
     assert "/bob" in snapshot_paths(address, tls=ssl.create_default_context(cafile=tmp_path / "new-ca.pem"))
+
+
+def test_a_server_certificate_without_a_key_identifier_is_refused_with_the_remedy(make_server, tmp_path):
+    address = serve_with_own_ca(make_server, tmp_path, "-addext keyUsage=keyCertSign", "-addext authorityKeyIdentifier=none")
+    with pytest.raises(Rejected, match="issue the server's certificate again with authorityKeyIdentifier"):
+        snapshot_paths(address, tls=ssl.create_default_context(cafile=tmp_path / "ca.pem"))
 
 
 def test_a_password_does_not_replace_a_required_certificate(make_server):
