@@ -65,8 +65,8 @@ def read_events(sock: socket.socket, server: Server, request: Request, start: st
             if response.status != 200:
                 failure = ConnectionError if response.status == 429 or response.status >= 500 else Rejected
                 raise failure(f"HTTP {response.status}: {response.read(1000).decode(errors='replace').strip()}")
-            if not request.is_plain and not response.getheader("Falconer-Feed-Version"):
-                raise Rejected("the server is too old for filters and several paths")
+            if not response.getheader("Falconer-Feed-Version"):
+                raise Rejected("the server is too old for this client")
             # `http.client` hands the socket to a response that ends the connection, after which the timeout stays as it is.
             if connection.sock:
                 sock.settimeout(KEEP_ALIVE_S + request.timeout)

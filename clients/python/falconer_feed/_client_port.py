@@ -11,7 +11,7 @@ from typing import Any
 from ._events import Change, Event, Node, PositionLost, Rejected, Stat
 from ._request import KIND_NUMBERS, Request, Server
 
-PING, CLOSE_SESSION, AUTH, SASL, FEED, FEED_SELECT = 11, -11, 100, 102, 2020, 2023
+PING, CLOSE_SESSION, AUTH, SASL, FEED_SELECT = 11, -11, 100, 102, 2023
 PING_XID, AUTH_XID, FEED_XID, SASL_XID = -2, -4, -32, 3
 SNAPSHOT, CHANGES = 1, 2
 KINDS = {number: kind for kind, number in KIND_NUMBERS.items()}
@@ -40,8 +40,6 @@ def encode_start(request: Request, start: str | int) -> bytes:
         kind, position = 3, [int(part, 16) for part in start.split("-")]
     first, *more = map(encode_string, request.full_paths)
     record = first + struct.pack(">?B3Qii", request.recursive, kind, *position, 0, 0)
-    if request.is_plain:
-        return struct.pack(">ii", 1, FEED) + record
     filters = struct.pack(">i??", sum({1 << KIND_NUMBERS[kind] for kind in request.kinds}), not request.data, request.previous)
     return struct.pack(">ii", 1, FEED_SELECT) + record + struct.pack(">i", len(more)) + b"".join(more) + filters
 

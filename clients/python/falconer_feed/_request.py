@@ -82,8 +82,3 @@ class Request:
         if not self.chroot:
             return event
         return replace(event, changes=[replace(change, path=change.path.removeprefix(self.chroot) or "/") for change in event.changes])
-
-    @property
-    def is_plain(self) -> bool:
-        """Whether release 0.2.0 can serve the request."""
-        return len(self.paths) == 1 and self.data and not self.kinds and not self.previous
