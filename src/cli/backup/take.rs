@@ -5,12 +5,11 @@
 
 use super::admin_port::{DEFAULT_TIMEOUT, HttpArguments};
 use super::base::{BaseSnapshot, VerifiedBase};
-use super::file_error;
 use super::follow::{self, FollowOptions};
 use super::http_client::{AdminServer, HttpClient, save_body};
 use super::source::{STATUS_TIMEOUT, confirm_current};
-use super::target::{BackupTarget, standard_output};
-use super::{pipe, replaced};
+use super::target::{BackupTarget, receives_messages, standard_output};
+use super::{STANDARD_STREAM, file_error, pipe, replaced};
 use crate::error::CliError;
 use crate::output::{CommandOutput, OutputFormat};
 use crate::storage::private_files::{self, Unfinished};
@@ -79,6 +78,9 @@ impl Backup {
             );
         }
         match &self.follow {
+            Some(dir) if dir == STANDARD_STREAM => Err(CliError::Usage(
+                "--follow needs a directory, and cannot write to standard output".into(),
+            )),
             Some(dir) => follow::run(dir, http, reopen, &self.follow_options, out),
             None => {
                 let name = self.file.as_ref().expect("clap requires FILE or --follow");
@@ -142,6 +144,13 @@ impl Backup {
         if stream.is_terminal() {
             return Err(CliError::Usage(
                 "a backup cannot be written to a terminal; name a file, or redirect the output"
+                    .into(),
+            ));
+        }
+        if receives_messages(&stream) {
+            return Err(CliError::Usage(
+                "standard error goes to the same place as the backup, and would corrupt it; \
+                 redirect it elsewhere"
                     .into(),
             ));
         }

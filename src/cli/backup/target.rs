@@ -45,6 +45,16 @@ pub(super) fn standard_output() -> io::Result<File> {
     Ok(io::stdout().as_fd().try_clone_to_owned()?.into())
 }
 
+/// Returns whether standard error ends up in `stream`, as after `2>&1` or under `nohup`.
+pub(super) fn receives_messages(stream: &File) -> bool {
+    let (Ok(stream), Ok(errors)) = (stream.metadata(), rustix::fs::fstat(io::stderr())) else {
+        return false;
+    };
+    // A job that only tests the backup may send both to /dev/null.
+    let is_kept = !stream.file_type().is_char_device();
+    is_kept && (stream.dev(), stream.ino()) == (errors.st_dev, errors.st_ino)
+}
+
 /// Unlike `canonicalize`, accepts a link to a file that does not exist yet.
 fn follow_links(path: &Path, is_stream: bool) -> Result<PathBuf, CliError> {
     let mut path = path.to_owned();

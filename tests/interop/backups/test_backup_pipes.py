@@ -39,6 +39,18 @@ def test_a_backup_goes_through_a_pipe(source, tmp_path, name):
     assert read(source, "/app") == b"saved"
 
 
+def test_a_backup_does_not_share_its_stream_with_messages(source):
+    command = [servers.BINARY, "backup", "-", "--server", source.hosts]
+    mixed = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False)
+    assert mixed.returncode == 2 and b"standard error" in mixed.stdout and b"FSNP" not in mixed.stdout
+    subprocess.run(command, stdout=subprocess.DEVNULL, stderr=subprocess.STDOUT, check=True)
+
+
+def test_a_continuous_backup_does_not_go_to_standard_output(source, tmp_path):
+    falconer("backup", "--follow", "-", "--server", source.hosts, code=2)
+    assert not list(tmp_path.iterdir())
+
+
 def test_a_reader_rejects_a_stream_that_is_cut_short(source, tmp_path):
     whole = falconer("backup", "-", "--server", source.hosts).stdout
     for cut in (b"", whole[:64], whole[:-1], gzip.compress(whole)[:-1], gzip.compress(whole[:-64]), gzip.compress(b"")):
