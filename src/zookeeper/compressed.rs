@@ -7,10 +7,11 @@
 //! block         length i32   raw snappy
 //! ```
 
-use flate2::read::GzDecoder;
-use std::io::{Error, ErrorKind, Read, Result};
+use flate2::bufread::GzDecoder;
+use std::io::{BufRead, BufReader, Error, ErrorKind, Read, Result};
 
 const MAGIC: [u8; 8] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0];
+const GZIP_FIRST_BYTE: u8 = 0x1f;
 /// Maximum accepted block size. The Java library writes 32 KiB blocks.
 const BLOCK_BYTES_MAX: usize = 1 << 20;
 
@@ -28,7 +29,7 @@ impl Compression {
     pub fn of_snapshot(start: &[u8]) -> Option<Compression> {
         match start {
             [b'Z', b'K', b'S', b'N', ..] => Some(Compression::None),
-            [0x1f, 0x8b, 8, ..] => Some(Compression::Gzip),
+            [GZIP_FIRST_BYTE, 0x8b, 8, ..] => Some(Compression::Gzip),
             _ => start
                 .starts_with(&MAGIC[..4])
                 .then_some(Compression::Snappy),
@@ -39,7 +40,7 @@ impl Compression {
     pub fn open<'r>(self, source: impl Read + 'r) -> Box<dyn Read + 'r> {
         match self {
             Compression::None => Box::new(source),
-            Compression::Gzip => Box::new(GzDecoder::new(source)),
+            Compression::Gzip => Box::new(GzipReader(Some(GzDecoder::new(BufReader::new(source))))),
             Compression::Snappy => Box::new(SnappyReader {
                 source,
                 begun: false,
@@ -47,6 +48,25 @@ impl Compression {
                 at: 0,
             }),
         }
+    }
+}
+
+/// Reads all members of a gzip file, as `gzip` and Java do. Unlike `MultiGzDecoder`, it ignores
+/// padding after the last one.
+struct GzipReader<R>(Option<GzDecoder<R>>);
+
+impl<R: BufRead> Read for GzipReader<R> {
+    fn read(&mut self, out: &mut [u8]) -> Result<usize> {
+        while let Some(member) = &mut self.0 {
+            let len = member.read(out)?;
+            if len > 0 || out.is_empty() {
+                return Ok(len);
+            }
+            let has_next = member.get_mut().fill_buf()?.first() == Some(&GZIP_FIRST_BYTE);
+            let finished = self.0.take().filter(|_| has_next);
+            self.0 = finished.map(|member| GzDecoder::new(member.into_inner()));
+        }
+        Ok(0)
     }
 }
 

@@ -51,6 +51,14 @@ def test_a_continuous_backup_does_not_go_to_standard_output(source, tmp_path):
     assert not list(tmp_path.iterdir())
 
 
+def test_a_gzip_file_may_have_several_members_and_padding(source):
+    whole = falconer("backup", "-", "--server", source.hosts).stdout
+    members = [gzip.compress(part) for part in (whole[:100], b"", whole[100:], b"")]
+    for padding in (b"", bytes(512)):
+        assert b"5 nodes" in falconer("verify", "-", stdin=b"".join(members) + padding).stdout
+    falconer("verify", "-", stdin=b"".join(members[:2]), code=3)
+
+
 def test_a_reader_rejects_a_stream_that_is_cut_short(source, tmp_path):
     whole = falconer("backup", "-", "--server", source.hosts).stdout
     for cut in (b"", whole[:64], whole[:-1], gzip.compress(whole)[:-1], gzip.compress(whole[:-64]), gzip.compress(b"")):
