@@ -48,11 +48,27 @@ impl BackupInput {
     fn recognize(mut source: impl Read + 'static, is_plain_file: bool) -> io::Result<BackupInput> {
         let mut start = Vec::new();
         source.by_ref().take(4).read_to_end(&mut start)?;
+        if let Some(tool) = unsupported_compressor(&start) {
+            return Err(io::Error::other(format!(
+                "compressed with {tool}; decompress it first, or pipe it through `{tool} -dc`"
+            )));
+        }
         Ok(BackupInput {
             format: FileFormat::of(&start),
             contents: Box::new(Cursor::new(start).chain(source)),
             is_plain_file,
         })
+    }
+}
+
+/// Recognises other common compressors, so that an intact backup is not reported as corrupt.
+fn unsupported_compressor(start: &[u8]) -> Option<&'static str> {
+    match start {
+        [0x28, 0xb5, 0x2f, 0xfd] => Some("zstd"),
+        [0xfd, b'7', b'z', b'X'] => Some("xz"),
+        [b'B', b'Z', b'h', _] => Some("bzip2"),
+        [0x04, 0x22, 0x4d, 0x18] => Some("lz4"),
+        _ => None,
     }
 }
 

@@ -26,8 +26,9 @@ use falconer_zookeeper as zookeeper;
 use falconer_zookeeper::{Compression, ZkTxnOp};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{BufReader, Read, Write};
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 /// Print the contents of data files, backups and ZooKeeper files.
@@ -68,6 +69,14 @@ fn inspect(file: &Path, after: Option<Zxid>, to: &mut ChangePrinter) -> Result<(
             "{0} is a directory: name the files in it, as in {1}/log.*",
             file.display(),
             falconer_wire::shell::quote(file.display())
+        )));
+    }
+    // The decoders open the file again, and would find a pipe without its first bytes.
+    let is_pipe = |found: Metadata| found.file_type().is_fifo();
+    if file.metadata().is_ok_and(is_pipe) {
+        return Err(CliError::Usage(format!(
+            "{} is a pipe: save its contents to a file, and name that",
+            file.display()
         )));
     }
     let unreadable =

@@ -1,7 +1,9 @@
 """Single backups go through pipes, links and gzip, and a stream that is cut short fails on both ends."""
 
+import bz2
 import gzip
 import json
+import lzma
 import os
 import subprocess
 import threading
@@ -57,6 +59,13 @@ def test_a_gzip_file_may_have_several_members_and_padding(source):
     for padding in (b"", bytes(512)):
         assert b"5 nodes" in falconer("verify", "-", stdin=b"".join(members) + padding).stdout
     falconer("verify", "-", stdin=b"".join(members[:2]), code=3)
+
+
+def test_an_intact_backup_that_cannot_be_read_is_not_called_corrupt(source):
+    whole = falconer("backup", "-", "--server", source.hosts).stdout
+    assert b"xz -dc" in falconer("verify", "-", stdin=lzma.compress(whole), code=1).stderr
+    assert b"bzip2 -dc" in falconer("verify", "-", stdin=bz2.compress(whole), code=1).stderr
+    assert b"is a pipe" in falconer("inspect", "/dev/stdin", stdin=whole, code=2).stderr
 
 
 def test_a_reader_rejects_a_stream_that_is_cut_short(source, tmp_path):
