@@ -18,6 +18,7 @@ pub(super) struct Retention {
     keep: Duration,
     /// Whether the directory records `keep`.
     is_recorded: bool,
+    is_announced: bool,
     /// Bases that failed verification, and therefore cannot replace older files.
     corrupt: Vec<Zxid>,
 }
@@ -32,6 +33,7 @@ impl Retention {
         Retention {
             keep,
             is_recorded: recorded == Some(keep),
+            is_announced: false,
             corrupt: Vec::new(),
         }
     }
@@ -41,6 +43,7 @@ impl Retention {
         Retention {
             keep: self.keep,
             is_recorded: false,
+            is_announced: false,
             corrupt: Vec::new(),
         }
     }
@@ -56,6 +59,10 @@ impl Retention {
         if !self.is_recorded {
             period::write(dir.path(), self.keep)?;
             self.is_recorded = true;
+        }
+
+        // A short period that once freed a full disk must not stay in force unnoticed.
+        if !std::mem::replace(&mut self.is_announced, true) {
             stderr_line!(
                 "{}: keeping backups for {}; --keep changes that",
                 dir.named().display(),

@@ -42,6 +42,13 @@ def test_only_an_explicit_period_shortens_the_recorded_one(monthly):
     assert kept_after_start(*monthly, [4, 3]) == [3]
 
 
+def test_every_start_reports_the_recorded_period(monthly):
+    server, backup = monthly
+    with Follower(backup, "--server", server.hosts) as follower:
+        follower.wait_until_current()
+        assert follower.log().count("keeping backups for 30days") == 1
+
+
 def test_a_directory_without_a_record_has_the_period_of_its_files(monthly):
     (monthly[1] / "keep").unlink(missing_ok=True)
     assert kept_after_start(*monthly, [30, 20, 10]) == [30, 20, 10]
