@@ -37,6 +37,7 @@ pub mod thread_names;
 mod toml_file;
 mod toml_rates;
 mod toml_servers;
+mod trust_store;
 mod validate;
 mod values;
 mod zoo;

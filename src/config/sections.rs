@@ -3,11 +3,10 @@
 use crate::PipelinePlacement;
 use crate::settings::*;
 use falconer_auth::tls::{ClientAuth, TlsPolicy};
-use falconer_client::{Password, TlsSettings};
+use falconer_client::TlsSettings;
 use falconer_core::keeper::{KeeperProfile, WriteRules};
 use falconer_host::machine::Machine;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
 /// 19 years. The bound keeps sums and multiples of timeouts from overflowing.
 const TICKS_MS_MAX: u64 = 600_000_000_000;
@@ -162,14 +161,6 @@ impl From<TlsSettings> for TlsSection {
             trust_for_servers: None,
         }
     }
-}
-
-/// A trust store and the password that opens it.
-#[derive(Clone, PartialEq, Eq)]
-pub struct TrustStoreFile {
-    pub(crate) path: PathBuf,
-    pub(crate) password: Password,
-    pub(crate) password_file: Option<PathBuf>,
 }
 
 impl TlsSection {

@@ -4,9 +4,9 @@
 //! settings.
 
 use crate::fourletter::Whitelist;
-use crate::sections::TrustStoreFile;
 use crate::setting::{Field, Setting, declare_settings};
 use crate::syntax::*;
+use crate::trust_store::TrustStoreFile;
 use crate::{EnsembleConfig, IoRuntime, KeeperFiles, LogFormat, Pinning, PipelinePlacement};
 use falconer_auth::digest::{self, DigestAlgorithm};
 use falconer_auth::sasl::SaslUsers;
