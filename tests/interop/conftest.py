@@ -4,6 +4,7 @@ for each test. Refuses to leave a process or a folder behind.
 
 import contextlib
 import itertools
+import os
 import resource
 import signal
 import subprocess
@@ -21,6 +22,7 @@ pytest.register_assert_rewrite("procedures", "server_lists", "takeover_steps")
 import cgroups  # noqa: E402
 import namespaces  # noqa: E402
 import ordering  # noqa: E402
+import preload  # noqa: E402
 import prerequisites  # noqa: E402
 import servers  # noqa: E402
 import tiers  # noqa: E402
@@ -67,6 +69,21 @@ def pytest_runtest_call(item):
     yield
     signal.alarm(0)
     signal.signal(signal.SIGALRM, before)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _skip_zeros():
+    """Spares the disk the 256 MiB of zeros that every new server writes to its log segments: see tests/process/zeros.rs."""
+    library = servers.ROOT / "target" / "tmp" / "zeros-interop.so"
+    # The loader would split the path at these characters.
+    if "FALCONER_WRITE_ZEROS" in os.environ or {" ", ":"} & set(str(library)):
+        return
+    compiled = servers.fresh_dir() / library.name
+    preload.build(servers.ROOT / "tests" / "process" / "zeros.c", compiled)
+    # The servers of another test process may be loading the library, so it is replaced atomically.
+    compiled.replace(library)
+    compiled.parent.rmdir()
+    servers.VARIABLES["LD_PRELOAD"] = str(library)
 
 
 class Shared:

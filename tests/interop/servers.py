@@ -24,6 +24,8 @@ ORACLE = os.environ.get("ZOOKEEPER_ORACLE") == "1"
 CLASSPATH = os.environ.get("ZOOKEEPER_CLASSPATH", "")
 SERVING = "serving clients on"
 START_LIMIT_S = 60
+# Variables for every server, unless this process has set them.
+VARIABLES = {}
 
 
 def ports_of_this_process():
@@ -131,7 +133,7 @@ class Server:
         command = self.apache_command() if self.apache else self.falconer_command()
         self.log_start = self.log_file.stat().st_size if self.log_file.exists() else 0
         with self.log_file.open("ab") as log:
-            self.child = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            self.child = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=VARIABLES | os.environ)
         return self
 
     def start(self):
