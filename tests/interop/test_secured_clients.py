@@ -67,6 +67,8 @@ def java(port, clients, *flags):
     return {words[0]: words[1] for words in outcomes if words[0] in clients}
 
 
+@pytest.mark.slow
+@pytest.mark.sample(version="TLSv1.3")
 @needs_java
 @pytest.mark.time_limit(120)
 @pytest.mark.parametrize("version", ["TLSv1.2", "TLSv1.3"])

@@ -172,6 +172,8 @@ def test_keepers_files_are_not_taken_for_an_empty_directory(replicas, name):
     assert [path for path in (server.home / "lib").rglob("*") if path.is_file()] == [file]
 
 
+@pytest.mark.slow
+@pytest.mark.sample(operator="official")
 @pytest.mark.time_limit(180)
 @pytest.mark.parametrize("operator", ["official", "altinity"])
 @namespaces.isolated

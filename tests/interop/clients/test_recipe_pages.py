@@ -139,7 +139,6 @@ def leaders(programs):
 
 
 @pytest.mark.slow
-@pytest.mark.sample(kind="kazoo")
 @pytest.mark.parametrize("kind", LIBRARIES)
 def test_a_leader_that_is_cut_off_stops_before_its_successor_starts(programs, kind):
     links = {}

@@ -171,6 +171,7 @@ def pair(make_server):
         yield Pair([server.hosts for server in both], [theirs, ours], zkcli)
 
 
+@pytest.mark.slow
 def test_scripts_and_deletions_have_the_same_effect(pair):
     deletions = [command for command in COMMANDS if command.startswith(("deleteall", "rmr"))]
     pair.assert_agree(SCRIPTS + deletions)

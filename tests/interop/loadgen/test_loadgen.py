@@ -32,6 +32,7 @@ def test_every_consumer_receives_every_change(server, tmp_path, mode):
     assert (run["disconnects"] > 0, run["catch_up_s"] is not None) == ("herd" in mode, "catch-up" in mode)
 
 
+@pytest.mark.slow
 @pytest.mark.time_limit(180)
 def test_scale_opens_with_the_answer_and_projects_nothing_from_one_round(tmp_path):
     (tmp_path / "data").mkdir()
@@ -199,6 +200,7 @@ def test_an_objective_names_an_operation_also_across_generators(server):
     assert "which has latencies for all, get, read" in loadgen(*search, status=2)
 
 
+@pytest.mark.slow
 def test_a_comparison_of_searches_plots_the_objective_shows_progress_and_keeps_its_budget(server, tmp_path):
     search = ["--find-max", "set.p95<50s", "--rate", 20, "--arrivals", "constant", "--workload", "write", *SHORT[:-4], "-d", "200ms"]
     compare = ["compare", f"a={server.hosts}", f"b={server.hosts}", "--rounds", 1, *search]

@@ -69,6 +69,7 @@ def send_keeper_requests(session, base, rng, count):
         session.call(*rng.choice([write(), write(), write(), read(), other(), *multis]))
 
 
+@pytest.mark.slow
 def test_keepers_operations_replay_as_extensions_and_as_standard_requests(server, make_server, base, tmp_path):
     trace = tmp_path / "trace"
     with recording(server.hosts, trace) as (address, _):

@@ -131,6 +131,7 @@ CHANGES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.time_limit(120 + 5 * ROUNDS)
 def test_any_one_change_at_any_moment_is_a_failure(make_server, old, source, tmp_path):
     seed = int(os.environ.get("MIGRATION_SEED", random.randrange(2**32)))

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.falconer_only("compares with Falconer's own releases")
 SETTINGS = {**release.SETTINGS, "znode.container.checkIntervalMs": 200}
 QUOTA_EXCEEDED = -125
 # The changelog has the upgrade steps.
-REMOVED_SETTINGS = {"tuning.apply_threads"}
+REMOVED_SETTINGS = set()
 EXPORT = "mkdir exported && falconer export --from restored --to exported"
 UPGRADED_COMMANDS = {EXPORT: f"{EXPORT} --extended-types"}
 VERSIONS = sorted(path for path in release.RELEASES.iterdir() if path.is_dir())

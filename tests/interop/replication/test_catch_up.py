@@ -72,6 +72,7 @@ def test_a_stopped_follower_does_not_fill_the_small_disks_of_the_others(stack):
     client.create("/late", bytes(NODE_BYTES))
 
 
+@pytest.mark.slow
 @pytest.mark.time_limit(180)
 @pytest.mark.needs("root")
 def test_a_follower_without_space_for_a_snapshot_backs_off(stack, make_server):

@@ -98,7 +98,6 @@ def test_an_unplanned_switch_and_the_return(kind):
         assert all(read(server) == nodes for server in sites.servers.values())
 
 
-@pytest.mark.sample(kind="keeper")
 @pytest.mark.parametrize("kind", ["list", "keeper"])
 def test_the_leadership_follows_the_priorities(kind):
     # The peer links pass through this process. If it stalls for the default 300 ms, the leader steps down and may close the writer.

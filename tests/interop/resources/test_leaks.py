@@ -68,6 +68,7 @@ def fill_tree(client, server, share):
         client.create(f"/node-{number}", VALUE)
 
 
+@RESOURCES
 def test_closing_a_leaker_closes_no_bystander(memory_limit, make_server):
     server = make_server(SETTINGS, prefix=memory_limit(192)).start()
     with contextlib.ExitStack() as clients:

@@ -298,7 +298,9 @@ def queue_reads_behind_a_sync(connection):
     assert [connection.receive_reply().err for _ in range(901)].count(wire.OK) == 1
 
 
-@pytest.mark.parametrize("has_tls", [False, pytest.param(True, marks=RESOURCES)])
+@RESOURCES
+@pytest.mark.sample(activity=read_and_begin_another, has_tls=False)
+@pytest.mark.parametrize("has_tls", [False, True])
 @pytest.mark.parametrize("activity", [write_and_begin_another, read_and_begin_another, queue_reads_behind_a_sync])
 def test_an_idle_connection_keeps_no_memory_of_earlier_requests(make_server, activity, has_tls):
     server = make_server(settings(has_tls)).start()

@@ -242,6 +242,8 @@ def test_a_full_tree_and_greedy_clients_fit_in_128_mib(memory_limit, make_server
         wire.eventually(lambda: metric(server, "partial_requests_closed") + metric(server, "readers_closed") > 0)
 
 
+@tiers.RESOURCES
+@pytest.mark.sample(feed="true")
 @pytest.mark.time_limit(180)
 @pytest.mark.parametrize("feed", ["false", "true"])
 def test_large_writes_wait_or_fail_within_512_mib(memory_limit, make_server, feed):
@@ -261,6 +263,7 @@ def test_large_writes_wait_or_fail_within_512_mib(memory_limit, make_server, fee
     wire.eventually(lambda: client.code(wire.CREATE, wire.create_record("/again", value)) == wire.OK)
 
 
+@tiers.RESOURCES
 @pytest.mark.time_limit(180)
 def test_unread_large_responses_right_after_large_writes_stay_within_512_mib(memory_limit, make_server):
     settings = {"jute.maxbuffer": 65 * MIB, "maxSessionTimeout": 600_000}
@@ -289,6 +292,7 @@ def large_server(make_server, prefix) -> tuple[servers.Server, KazooClient]:
     return server, client
 
 
+@tiers.RESOURCES
 @pytest.mark.time_limit(180)
 def test_long_paths_take_no_memory_from_requests(memory_limit, make_server):
     server, client = large_server(make_server, memory_limit(286))
@@ -309,6 +313,7 @@ def test_long_paths_take_no_memory_from_requests(memory_limit, make_server):
     end(client)
 
 
+@tiers.RESOURCES
 @pytest.mark.time_limit(180)
 def test_a_large_node_in_a_nearly_full_tree_is_read_and_rewritten_beside_a_writer(memory_limit, make_server):
     server, client = large_server(make_server, memory_limit(386))

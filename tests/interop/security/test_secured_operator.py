@@ -63,6 +63,7 @@ def without_downtime(site):
         write()
 
 
+@pytest.mark.slow
 def test_the_super_password_rotates_with_an_overlap(site):
     def count_accepting(file):
         whoami = f"falconer whoami --auth digest:super:$(cat {file}) --server"
