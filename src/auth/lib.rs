@@ -7,6 +7,7 @@
 pub mod digest;
 pub mod digest_user;
 pub mod gssapi;
+mod java_regex;
 pub mod kerberos;
 pub mod principals;
 pub mod sasl;

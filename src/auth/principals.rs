@@ -3,6 +3,7 @@
 //!
 //! A principal that matches no rule is rejected, so that a client can never choose its own name.
 
+use crate::java_regex::{JavaRegex, LINE_TERMINATORS};
 use regex::Regex;
 
 /// The rules that map a principal to an ACL id.
@@ -46,7 +47,7 @@ enum AuthToLocalRule {
     Mapping {
         parts: usize,
         format: Vec<RuleFormatPart>,
-        matches: Option<Regex>,
+        matches: Option<JavaRegex>,
         change: Option<RuleSubstitution>,
     },
 }
@@ -60,7 +61,7 @@ enum RuleFormatPart {
 
 #[derive(Clone, Debug)]
 struct RuleSubstitution {
-    from: Regex,
+    from: JavaRegex,
     /// In the syntax of [`Regex::replace`].
     to: String,
     everywhere: bool,
@@ -97,7 +98,7 @@ impl PrincipalMapper {
     pub fn id(&self, principal: &str, default_realm: &str) -> Result<String, String> {
         // Kerberos escapes special characters within a component with a backslash.
         let plain = Some(principal)
-            .filter(|text| !text.contains('\\'))
+            .filter(|text| !text.contains('\\') && !text.contains(LINE_TERMINATORS))
             .and_then(Principal::parse);
         let who = plain.ok_or_else(|| {
             format!("principal {principal:?} is not of the form name@REALM or name/host@REALM")
@@ -145,12 +146,7 @@ impl AuthToLocalRule {
         }
         Some(match change {
             None => base,
-            Some(RuleSubstitution {
-                from,
-                to,
-                everywhere: true,
-            }) => from.replace_all(&base, to).into_owned(),
-            Some(RuleSubstitution { from, to, .. }) => from.replace(&base, to).into_owned(),
+            Some(change) => change.from.replace(&base, &change.to, change.everywhere),
         })
     }
 }
@@ -175,19 +171,12 @@ fn mapping<'a>(text: impl Fn(usize) -> Option<&'a str>) -> Result<AuthToLocalRul
         .ok()
         .filter(|parts| (1..=2).contains(parts))
         .ok_or("PARTS must be 1 or 2")?;
-    let regex = |pattern: &str| {
-        Regex::new(pattern)
-            .map_err(|_| format!("invalid or unsupported regular expression {pattern:?}"))
-    };
-    let whole = |pattern: &str| {
-        // Validate it alone first, so that an unbalanced parenthesis cannot close the wrapping
-        // group.
-        regex(pattern)?;
-        regex(&format!(r"\A(?:{pattern})\z"))
-    };
+    let unsupported =
+        |construct| format!("a regular expression has {construct}, which is not supported");
+    let whole = |pattern| JavaRegex::whole(pattern).map_err(unsupported);
     let change = text(5).map(|from| {
-        let from = regex(from)?;
-        let to = replacement(text(6).unwrap_or_default(), from.captures_len() - 1);
+        let from = JavaRegex::new(from).map_err(unsupported)?;
+        let to = replacement(text(6).unwrap_or_default(), from.group_count());
         Ok::<_, String>(RuleSubstitution {
             from,
             to: to.ok_or("the replacement refers to a missing group")?,
@@ -298,6 +287,13 @@ mod tests {
         ] {
             assert_eq!(id(rules, principal).as_deref(), Ok(expected), "{principal}");
         }
+    }
+
+    #[test]
+    fn a_quoted_realm_is_literal() {
+        let rules = r"RULE:[2:$1@$0](.+@\QB.TEST\E)s/@\QB.TEST\E//DEFAULT";
+        assert_eq!(id(rules, "hbase/h1@B.TEST").as_deref(), Ok("hbase"));
+        assert!(id(rules, "hbase/h1@BxTEST").is_err());
     }
 
     #[test]
