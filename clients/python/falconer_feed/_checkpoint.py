@@ -2,10 +2,11 @@
 
 import fcntl
 import json
-import os
 import pathlib
 
 from ._events import FeedError
+from ._files import open_private, replace_json
+from ._identities import IdentityRecord
 from ._request import POSITION, Request
 
 
@@ -13,9 +14,10 @@ class Checkpoint:
     def __init__(self, path: pathlib.Path, request: Request) -> None:
         self.path = path
         self.scope = {"paths": sorted(set(request.full_paths)), "recursive": request.recursive}
-        self.lock = open(f"{path}.lock", "a")
+        self.lock = open(f"{path}.lock", "a", opener=open_private)
         try:
             self.position = self.load()
+            self.identities = IdentityRecord(path, request.auth, is_resuming=self.position is not None)
         except BaseException:
             self.close()
             raise
@@ -38,16 +40,7 @@ class Checkpoint:
     def save(self, position: str) -> None:
         if position == self.position:
             return
-        with open(f"{self.path}.new", "w") as file:
-            json.dump({"position": position, **self.scope}, file)
-            file.flush()
-            os.fsync(file.fileno())
-        os.replace(file.name, self.path)
-        directory = os.open(self.path.parent, os.O_RDONLY)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
+        replace_json(self.path, {"position": position, **self.scope})
         self.position = position
 
     def close(self) -> None:

@@ -9,10 +9,11 @@ from collections.abc import Generator, Iterator
 from typing import Any
 
 from ._events import Change, Event, Node, PositionLost, Rejected, Stat
+from ._identities import IdentityRecord
 from ._request import KIND_NUMBERS, Request, Server
 
-PING, CLOSE_SESSION, AUTH, SASL, FEED_SELECT = 11, -11, 100, 102, 2023
-PING_XID, AUTH_XID, FEED_XID, SASL_XID = -2, -4, -32, 3
+PING, CLOSE_SESSION, AUTH, SASL, WHO_AM_I, FEED_SELECT = 11, -11, 100, 102, 107, 2023
+PING_XID, AUTH_XID, FEED_XID, SASL_XID, WHO_AM_I_XID = -2, -4, -32, 3, 4
 SNAPSHOT, CHANGES = 1, 2
 KINDS = {number: kind for kind, number in KIND_NUMBERS.items()}
 LOST = {1: "too_old", 2: "restored", 3: "other_ensemble", 4: "not_in_history"}
@@ -83,6 +84,12 @@ class Session:
         # A server that requires authentication rejects an earlier ping.
         self.next_ping = time.monotonic() + self.timeout / 3
 
+    def verified_identities(self) -> set[str]:
+        self.send(struct.pack(">ii", WHO_AM_I_XID, WHO_AM_I))
+        response = self.receive_message(WHO_AM_I_XID)
+        pairs = [(response.buffer() or b"", response.buffer() or b"") for _ in range(*response.unpack(">i"))]
+        return {f"{scheme.decode()}:{name.decode()}" for scheme, name in pairs if scheme in (b"sasl", b"x509")}
+
     def exchange_tokens(self, token: bytes) -> bytes | None:
         self.send(struct.pack(">3i", SASL_XID, SASL, len(token)) + token)
         return self.receive_message(SASL_XID).buffer()
@@ -142,11 +149,15 @@ def decode_events(session: Session, expects_snapshot: bool) -> Iterator[Event]:
             raise PositionLost(LOST[number]) if number in LOST else ConnectionError(f"the server ended the feed with error {number}")
 
 
-def read_events(sock: socket.socket, server: Server, request: Request, start: str | int) -> Generator[Event]:
+def read_events(
+    sock: socket.socket, server: Server, request: Request, start: str | int, identities: IdentityRecord | None
+) -> Generator[Event]:
     try:
         session = Session(sock, request.timeout)
         try:
             session.authenticate(server, request)
+            if identities:
+                identities.check_and_record(session.verified_identities())
             session.send(encode_start(request, start))
             for event in decode_events(session, start == "snapshot"):
                 yield event

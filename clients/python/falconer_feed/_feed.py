@@ -17,6 +17,7 @@ from . import _admin_port, _client_port
 from ._checkpoint import Checkpoint
 from ._credentials import Sasl
 from ._events import Event, FeedError, Kind, PositionLost, Rejected, Unreachable
+from ._identities import IdentityRecord
 from ._request import Request, Server, check_start, parse_servers
 
 log = logging.getLogger("falconer_feed")
@@ -200,6 +201,13 @@ class Feed:
         if is_overdue and self._position is None:
             raise Unreachable("; ".join(f"cannot connect to {server}: {error}" for server, error in failures.items()))
 
+    def _identities_on_admin_port(self, record: IdentityRecord) -> set[str]:
+        """That port does not name a client's identities, and a TLS context does not show its certificate."""
+        identities = record.certificates() if self._tls else set()
+        if sasl := self._request.sasl:
+            identities.add(f"sasl:{sasl.options['username']}")
+        return identities
+
     def _read(self, server: Server) -> Generator[Event]:
         self._socket = socket.create_connection((server.host, server.port), self._request.timeout)
         try:
@@ -208,10 +216,13 @@ class Feed:
                 self._socket = (self._tls or ssl.create_default_context()).wrap_socket(self._socket, server_hostname=server.host)
             if self._closed.is_set():
                 return
+            identities = self._checkpoint.identities if self._checkpoint else None
             if server.scheme:
+                if identities:
+                    identities.check_and_record(self._identities_on_admin_port(identities))
                 yield from _admin_port.read_events(self._socket, server, self._request, self._start)
             else:
-                yield from _client_port.read_events(self._socket, server, self._request, self._start)
+                yield from _client_port.read_events(self._socket, server, self._request, self._start, identities)
         except ssl.SSLCertVerificationError as error:
             remedy = f"; {STRICTNESS_REMEDIES[error.verify_code]}" if error.verify_code in STRICTNESS_REMEDIES else ""
             raise Rejected(f"cannot verify the certificate of {server}: {error.verify_message}{remedy}") from error

@@ -119,31 +119,26 @@ impl Checkpoint {
             of,
             in_snapshot,
         };
-        self.replace(&record)
-            .map_err(|error| failed(&self.file, error))
-    }
-
-    fn replace(&self, record: &Record) -> io::Result<()> {
-        let temporary = self.file.with_added_extension("tmp");
-        let mut file = private_files::options()
-            .create(true)
-            .truncate(true)
-            .custom_flags(libc::O_NOFOLLOW)
-            .open(&temporary)?;
-        file.write_all((serde_json::to_string(record)? + "\n").as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, &self.file)?;
-        File::open(
-            self.file
-                .parent()
-                .filter(|dir| !dir.as_os_str().is_empty())
-                .unwrap_or(Path::new(".")),
-        )?
-        .sync_all()
+        replace(&self.file, &record).map_err(|error| failed(&self.file, error))
     }
 }
 
-fn failed(file: &Path, why: impl Display) -> CliError {
+/// Replaces a private JSON file, atomically and durably.
+pub(super) fn replace(path: &Path, record: &impl Serialize) -> io::Result<()> {
+    let temporary = path.with_added_extension("tmp");
+    let mut file = private_files::options()
+        .create(true)
+        .truncate(true)
+        .custom_flags(libc::O_NOFOLLOW)
+        .open(&temporary)?;
+    file.write_all((serde_json::to_string(record)? + "\n").as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&temporary, path)?;
+    let directory = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
+}
+
+pub(super) fn failed(file: &Path, why: impl Display) -> CliError {
     CliError::Failed(format!(
         "cannot use the checkpoint {}: {why}",
         file.display()

@@ -8,7 +8,10 @@ use crate::connection::{ClientConnection, SessionEvent};
 use crate::error::CliError;
 use falconer_wire::code::Code;
 use falconer_wire::request::Request;
+use rustix::process::getpgrp;
+use rustix::termios::tcgetpgrp;
 use signal_hook::consts::{SIGCHLD, SIGTERM};
+use std::fs::File;
 use std::io::{IsTerminal, Write};
 use std::process::Stdio;
 use std::time::Instant;
@@ -51,8 +54,10 @@ impl<const REQUIRED: bool> ChildProgram<REQUIRED> {
             return Err(CliError::Lost);
         }
 
-        // To read from a terminal, the program must stay in the foreground process group.
-        let own_group = input.is_some() || !std::io::stdin().is_terminal();
+        // To read from a terminal, the program must stay in the foreground process group. It may
+        // open the terminal itself, as sudo and ssh do for a password.
+        let inherits_terminal = input.is_none() && std::io::stdin().is_terminal();
+        let own_group = !inherits_terminal && !is_in_foreground();
         let mut command =
             supervisor::command_with_deadline(&self.words, own_group, deadline.timer())?;
         command.envs(environment.iter().copied());
@@ -87,6 +92,11 @@ impl<const REQUIRED: bool> ChildProgram<REQUIRED> {
             signal: guard.forwarded,
         })
     }
+}
+
+/// Whether this process has a controlling terminal, and is in its foreground process group.
+fn is_in_foreground() -> bool {
+    File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(terminal) == Ok(getpgrp()))
 }
 
 impl ChildGuard<'_> {

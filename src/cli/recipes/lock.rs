@@ -1,5 +1,6 @@
 //! `lock` and `elect`: run a command under mutual exclusion.
 
+use super::announcement::announce;
 use super::contender::LockContender;
 use super::{ChildProgram, HoldCommand, own_name, retry_on_disconnect};
 use crate::connection::{ClientConnection, ConnectOptions};
@@ -7,8 +8,6 @@ use crate::error::CliError;
 use crate::path;
 use crate::subtree::default_acl::DefaultAcl;
 use clap::Args;
-use falconer_wire::code::Code;
-use falconer_wire::request::Request;
 use std::time::{Duration, Instant};
 
 /// Run a command while holding a lock.
@@ -58,8 +57,8 @@ impl HoldCommand for Lock {
 
 /// Run a command while elected leader.
 ///
-/// Works like `lock`, and also writes the leader's name and epoch to the election node. The epoch
-/// increases with each leader.
+/// Works like `lock`, and also writes the leader's name and epoch to the election node, unless
+/// that holds other data. The epoch increases with each leader.
 #[derive(Args, Debug)]
 pub struct Elect {
     /// Path of the election node; created if missing.
@@ -93,29 +92,7 @@ impl HoldCommand for Elect {
         contender.wait(connection, None)?;
         let announcement = format!("{name} {}", contender.token);
         retry_on_disconnect(connection, |connection| {
-            // Check this client's node in the same transaction, so that a deposed leader cannot
-            // announce itself.
-            let own = connection.full_path(&contender.nodes[0]);
-            let election = connection.full_path(&self.path);
-            let set = Request::SetData {
-                path: election.into(),
-                data: Some(announcement.as_bytes()),
-                version: -1,
-            };
-            match connection.transaction(&[
-                Request::Check {
-                    path: own.into(),
-                    version: 0,
-                },
-                set,
-            ])? {
-                None => Ok(()),
-                Some((0, Code::NO_NODE)) => Err(CliError::Lost),
-                Some((_, code)) => Err(CliError::Refused {
-                    code,
-                    path: self.path.clone(),
-                }),
-            }
+            announce(connection, &self.path, &contender.nodes[0], &announcement)
         })?;
         run(&self.program, &contender, connection)
     }

@@ -4,12 +4,14 @@
 //! The child is stopped before another client can acquire the same resource. It is never restarted;
 //! that is up to the caller.
 
+mod announcement;
 mod backlog;
 mod checkpoint;
 mod contender;
 mod deadline;
 mod follow;
 mod guard;
+mod identities;
 mod lock;
 mod member;
 mod process_tree;
@@ -18,6 +20,7 @@ mod reader;
 mod supervisor;
 mod sys;
 mod watch;
+mod watch_start;
 
 pub(crate) use lock::Elect;
 pub(crate) use lock::Lock;

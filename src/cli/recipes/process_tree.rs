@@ -61,11 +61,17 @@ impl ProcessTree {
 
     /// Sends a signal to the child, and to its process group if it leads one.
     pub(super) fn signal(&self, number: i32) {
-        if let Some(signal) = Signal::from_named_raw(number).filter(|_| self.exit_code.is_none()) {
-            // The child may be exiting.
-            let _ = kill_process_group(self.child, signal)
-                .or_else(|_| kill_process(self.child, signal));
+        let Some(signal) = Signal::from_named_raw(number).filter(|_| self.exit_code.is_none())
+        else {
+            return;
+        };
+        // The child may be exiting, so errors are ignored.
+        if kill_process_group(self.child, signal).is_err() {
+            let _ = kill_process(self.child, signal);
+            return;
         }
+        // The terminal stops a background group that reads from it, and no shell knows this one.
+        let _ = kill_process_group(self.child, Signal::CONT);
     }
 
     /// Sends SIGTERM to all processes. Kills those that remain after `grace`, or as soon as

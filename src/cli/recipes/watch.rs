@@ -2,7 +2,9 @@
 
 use super::checkpoint::{Checkpoint, Unfinished};
 use super::follow::{FeedHandler, feed_error};
+use super::identities;
 use super::process_tree::{ProcessTree, was_killed};
+use super::watch_start::WatchStart;
 use super::{ChildProgram, HoldCommand, hold_in_session, reader, retry_on_disconnect, supervisor};
 use crate::connection::{ClientConnection, ConnectOptions, SessionEvent, access_to};
 use crate::error::CliError;
@@ -22,7 +24,7 @@ use std::time::Duration;
 /// The command receives FALCONER_EVENT (NodeCreated, NodeDeleted, NodeDataChanged or
 /// NodeChildrenChanged) and FALCONER_PATH in its environment. Changes that occur while it runs are
 /// queued. After a reconnect, a Resumed event for the watched path signals that changes may have
-/// been missed.
+/// been missed. With -1, that event counts only if a change was missed.
 ///
 /// With --from or --checkpoint, the changes come from Falconer's change feed and none is missed.
 /// The events are then NodeCreated, NodeDeleted, NodeDataChanged, NodeAclChanged, NodeRevoked and
@@ -76,12 +78,18 @@ impl HoldCommand for WatchArgs {
         if !self.program.is_given() {
             reader::exit_soon_after_signal()?;
         }
+        let start = self.once.then(|| self.start(connection)).transpose()?;
         self.set(connection)?;
         loop {
             let (event, path) = match queued.pop_front().or_else(|| connection.next_event(None)) {
                 Some(SessionEvent::Watch { kind, path }) => (watch::name(kind), path),
                 Some(SessionEvent::Resumed) => {
                     self.set(connection)?;
+                    if let Some(start) = &start
+                        && !retry_on_disconnect(connection, |to| start.has_changed(to))?
+                    {
+                        continue;
+                    }
                     ("Resumed", self.path.clone())
                 }
                 Some(SessionEvent::Signal(SIGCHLD) | SessionEvent::Broken) => continue,
@@ -104,7 +112,8 @@ impl WatchArgs {
     fn follow(&self) -> Result<u8, CliError> {
         let access = self.connect.access()?;
         let access = access_to(&access.server, &access);
-        let options = FeedOptions::with_access(access, &self.path).recursive(self.recursive);
+        let options = FeedOptions::with_access(access.clone(), &self.path);
+        let options = options.recursive(self.recursive);
         let options = options.timeout(Duration::from_secs(self.connect.timeout_s().into()));
         let path = options
             .full_path()
@@ -126,6 +135,10 @@ impl WatchArgs {
                 .map_err(|error| feed_error(error, saved.is_some()))
         };
         let mut feed = open(start)?;
+        if let Some(file) = &self.checkpoint {
+            let is_resuming = saved.is_some();
+            identities::check_and_record(file, &access, self.connect.timeout_s(), is_resuming)?;
+        }
         let mut handler = FeedHandler::new(&self.program.words, self.json, checkpoint)?;
         if let (FeedStart::Position(at), Some(Unfinished::Snapshot)) = (start, unfinished) {
             if let code @ 1.. = handler.repeat_snapshot(&mut open(FeedStart::Snapshot)?, at)? {
@@ -134,6 +147,12 @@ impl WatchArgs {
             unfinished = None;
         }
         handler.run(&mut feed, start, unfinished, self.once)
+    }
+
+    fn start(&self, connection: &mut ClientConnection) -> Result<WatchStart<'_>, CliError> {
+        retry_on_disconnect(connection, |connection| {
+            WatchStart::read(connection, &self.path, self.recursive)
+        })
     }
 
     fn set(&self, connection: &mut ClientConnection) -> Result<(), CliError> {

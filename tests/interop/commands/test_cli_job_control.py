@@ -70,6 +70,12 @@ def test_a_stopped_process_of_the_caller_gets_no_signal(cli, base, command):
         assert is_stopped(bystander)
 
 
+def test_a_program_in_a_pipeline_can_ask_on_the_terminal(cli, base):
+    with on_terminal(cli, f"echo input | falconer lock {base} -- {PROGRAM}; sleep 60") as terminal:
+        wait_for_program(cli)
+        assert_program_reads(cli, terminal)
+
+
 def test_ctrl_z_is_ignored_if_no_shell_could_resume_the_program(cli, base):
     with on_terminal(cli, f"falconer lock {base} -- {PROGRAM}") as terminal:
         wait_for_program(cli)
