@@ -15,7 +15,7 @@ const KNOBS: [&str; 9] = [
     "tuning.napi_busy_poll_us=50",
     "tuning.commit_window_us=0,100,1000",
     "tuning.wake_window_us=100,500",
-    "data.snapshot_txns=1000000",
+    "data.snapshot_txns=1333333",
 ];
 
 /// A setting and the values to try.

@@ -26,6 +26,8 @@ pub struct LogConfig {
     /// Number of transactions after which a snapshot is also due, if snapshots are small or smaller
     /// than the logged payload.
     pub snapshot_txns: u64,
+    /// Each snapshot is due up to this many percent before the three thresholds above, at random.
+    pub early_percent_max: u64,
     /// Number of complete snapshots to keep, at least 1.
     pub snapshots_retained: usize,
     /// Idle time after which a mark is written to record that the last batch is durable.
@@ -45,6 +47,7 @@ impl Default for LogConfig {
             snapshot_payload_bytes: 64 << 20,
             payload_bytes_max: u64::MAX,
             snapshot_txns: 1_000_000,
+            early_percent_max: 0,
             snapshots_retained: 3,
             mark_idle_ms: 5,
             retry_ms: 2_000,

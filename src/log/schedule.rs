@@ -1,8 +1,8 @@
 //! Decides when a snapshot is due.
 //!
 //! A snapshot costs as much as the tree is large, so a large tree waits until its log has about
-//! that size too. Each such server draws its threshold anew for every snapshot, so that the voters
-//! do not write theirs together. Under heavy load it also rests between snapshots.
+//! that size too. Each server draws its thresholds anew for every snapshot, so that the voters do
+//! not write theirs together. Under heavy load it also rests between snapshots.
 
 use super::config::LogConfig;
 use super::verify::LogGrowth;
@@ -35,8 +35,10 @@ pub(super) struct SnapshotFacts {
 }
 
 pub(super) struct SnapshotSchedule {
+    limits: LogConfig,
+    /// `limits`, with the thresholds that were drawn for the next snapshot.
     config: LogConfig,
-    /// A random number that selects the threshold.
+    /// A random number that selects the thresholds.
     draw: u64,
     since: LogGrowth,
     /// The start of the snapshot in progress, and the log growth before it, which is restored if
@@ -49,7 +51,8 @@ impl SnapshotSchedule {
     pub(super) fn new(config: LogConfig, since: LogGrowth, seed: u128) -> SnapshotSchedule {
         let draw = xxh3_64_with_seed(&seed.to_le_bytes(), 0);
         SnapshotSchedule {
-            config,
+            limits: config,
+            config: drawn(config, draw),
             draw,
             since,
             running: None,
@@ -122,6 +125,7 @@ impl SnapshotSchedule {
         if let Some((started_ms, _)) = self.running.take() {
             self.rested_at_ms = now_ms + REST_FACTOR * now_ms.saturating_sub(started_ms);
             self.draw = xxh3_64_with_seed(&self.draw.to_le_bytes(), 0);
+            self.config = drawn(self.limits, self.draw);
         }
     }
 
@@ -131,6 +135,20 @@ impl SnapshotSchedule {
         self.since.payload_bytes += before.payload_bytes;
         self.since.frame_bytes += before.frame_bytes;
         self.since.txns += before.txns;
+    }
+}
+
+/// Lowers all thresholds by the same random share.
+fn drawn(limits: LogConfig, draw: u64) -> LogConfig {
+    let lowered = |limit: u64| {
+        let early_max = u128::from(limit) * u128::from(limits.early_percent_max) / 100;
+        limit - ((early_max * u128::from(draw)) >> u64::BITS) as u64
+    };
+    LogConfig {
+        snapshot_payload_bytes: lowered(limits.snapshot_payload_bytes),
+        payload_bytes_max: lowered(limits.payload_bytes_max),
+        snapshot_txns: lowered(limits.snapshot_txns),
+        ..limits
     }
 }
 
@@ -197,6 +215,38 @@ mod tests {
     }
 
     #[test]
+    fn a_small_tree_draws_each_threshold_from_the_upper_half_of_its_limit() {
+        let config = LogConfig {
+            early_percent_max: 50,
+            ..LogConfig::default()
+        };
+        let small = SnapshotFacts {
+            last_bytes: 1 << 20,
+            ..LARGE
+        };
+        // The first reaches the limit of 64 MiB, and the second that of a million transactions.
+        for (txn_bytes, limit_mib) in [(300, 64), (32, 31)] {
+            let mut schedule = SnapshotSchedule::new(config, LogGrowth::default(), 7);
+            let mut thresholds = Vec::new();
+            for _ in 0..100 {
+                thresholds.push(due_mib(&mut schedule, small, txn_bytes, 0));
+                schedule.on_started(0);
+                schedule.on_finished(0);
+            }
+            thresholds.sort_unstable();
+            let (lowest, highest) = (thresholds[0], thresholds[99]);
+            assert!(
+                (limit_mib / 2..limit_mib * 6 / 10).contains(&lowest),
+                "{lowest}"
+            );
+            assert!(
+                (limit_mib * 9 / 10..=limit_mib).contains(&highest),
+                "{highest}"
+            );
+        }
+    }
+
+    #[test]
     fn a_large_snapshot_is_followed_by_a_rest_if_the_log_can_grow() {
         let mut schedule = schedule(1);
         schedule.on_started(1000);
@@ -220,7 +270,7 @@ mod tests {
     #[test]
     fn an_explicit_limit_applies_to_a_tree_of_any_size() {
         let mut schedule = schedule(1);
-        schedule.config.payload_bytes_max = 100 << 20;
+        schedule.limits.payload_bytes_max = 100 << 20;
         schedule.on_started(0);
         schedule.on_finished(5000);
         assert_eq!(

@@ -44,6 +44,7 @@ pub const CONFIG: LogConfig = LogConfig {
     snapshot_payload_bytes: 70 << 10,
     payload_bytes_max: u64::MAX,
     snapshot_txns: 50,
+    early_percent_max: 0,
     snapshots_retained: 2,
     mark_idle_ms: 5,
     retry_ms: 100,
