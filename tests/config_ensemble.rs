@@ -108,17 +108,7 @@ fn three_servers_on_this_machine() {
                 .iter()
                 .all(|s| (s.weight, s.group, s.observer) == (1, 0, false))
     );
-    let told = loaded
-        .warnings
-        .iter()
-        .filter(|w| w.contains("election ports are not used"))
-        .count();
-    assert_eq!(
-        (told, loaded.warnings.len()),
-        (1, 1),
-        "{:?}",
-        loaded.warnings
-    );
+    assert_eq!(loaded.warnings, [""; 0]);
 }
 
 #[test]
@@ -594,13 +584,7 @@ fn unusual_memberships_cause_warnings() {
         let servers: String = (1..=voters)
             .map(|n| format!("server.{n}=localhost:{n}:1\n"))
             .collect();
-        place
-            .zoo(&format!("{servers}{more}"))
-            .unwrap()
-            .warnings
-            .into_iter()
-            .skip(1)
-            .collect::<Vec<_>>()
+        place.zoo(&format!("{servers}{more}")).unwrap().warnings
     };
     assert_eq!(told(3, ""), Vec::<String>::new());
     assert_eq!(told(4, ""), ["4 voters tolerate no more failures than 3"]);

@@ -102,7 +102,7 @@ fn what_zookeeper_tolerates_is_a_warning_unless_strict() {
         (
             "data.snapshot_txns=5",
             "did you mean \"snapCount\"?",
-            "snapshot_txns = 100000",
+            "snapshot_txns = 133333",
         ),
         (
             "autopurge.snapRetainCount=1",
@@ -517,9 +517,7 @@ fn every_listener_provides_every_requested_protection() {
             &[],
         )
         .unwrap();
-    let is_unrelated = |warning: &String| {
-        warning.contains("election ports") || warning.contains("private key is world-readable")
-    };
+    let is_unrelated = |warning: &String| warning.contains("private key is world-readable");
     assert!(
         protected.warnings.iter().all(is_unrelated),
         "{:?}",

@@ -397,7 +397,7 @@ pub(crate) struct TargetArgs {
     #[arg(long, default_value = "/falconer-loadgen", value_parser = root)]
     pub root: String,
     /// ACL of the test nodes, such as auth::cdrwa. Default: open to everyone.
-    #[arg(long, env = "FALCONER_ACL", hide_env_values = true, value_parser = acl_text::encoded)]
+    #[arg(long, env = "FALCONER_ACL", hide_env_values = true, value_parser = acl_text::typed)]
     pub acl: Option<acl_text::EncodedAcl>,
     /// Use a root that has data or children, and delete those children.
     #[arg(long)]

@@ -8,10 +8,45 @@ use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of sessions listed per server.
-const SESSIONS_MAX: usize = 2000;
+/// Maximum number of sessions listed per server. The console polls the list.
+const BUSIEST_SESSIONS_MAX: usize = 2000;
+/// The same for a caller that asks for all sessions. The list must fit in one peer message.
+const ALL_SESSIONS_MAX: usize = 100_000;
 /// Maximum number of ephemeral paths listed per session.
 const PATHS_MAX: usize = 20;
+
+/// Which sessions a caller asks for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum SessionScope {
+    #[default]
+    Busiest,
+    All,
+}
+
+impl SessionScope {
+    /// Returns the argument of `wses` between servers. Release 0.8.0 does not respond to one.
+    pub fn argument(self) -> &'static [u8] {
+        match self {
+            SessionScope::Busiest => b"",
+            SessionScope::All => b"*",
+        }
+    }
+
+    pub fn of_argument(argument: &[u8]) -> SessionScope {
+        if argument == SessionScope::All.argument() {
+            SessionScope::All
+        } else {
+            SessionScope::Busiest
+        }
+    }
+
+    fn sessions_max(self) -> usize {
+        match self {
+            SessionScope::Busiest => BUSIEST_SESSIONS_MAX,
+            SessionScope::All => ALL_SESSIONS_MAX,
+        }
+    }
+}
 
 #[derive(Default, Serialize, Deserialize)]
 struct SessionList {
@@ -58,7 +93,7 @@ impl SessionList {
         connected.sort_unstable_by_key(|(connection, _)| Reverse(connection.received));
         let sessions = connected
             .into_iter()
-            .take(SESSIONS_MAX)
+            .take(stats.session_scope.sessions_max())
             .map(|(connection, session)| {
                 let paths = owned.get(&session.id).map_or(&[][..], |paths| paths);
                 ConnectedSession::of(stats, connection, session, paths)
@@ -171,6 +206,7 @@ impl EnsembleSessions {
         members: MergedResponse<MemberSessions>,
         views: Option<(&TreeView, &TreeView)>,
         has_learners: bool,
+        scope: SessionScope,
     ) -> EnsembleSessions {
         let MemberSessions {
             list,
@@ -197,7 +233,8 @@ impl EnsembleSessions {
         let owners: Vec<_> = owners
             .filter(|(id, _)| !connected.contains(&format!("0x{id:x}")))
             .collect();
-        let disconnected = owners.iter().take(SESSIONS_MAX).map(|(id, session)| {
+        let listed = owners.iter().take(scope.sessions_max());
+        let disconnected = listed.map(|(id, session)| {
             let server = session.owner.server;
             let is_unknown = has_learners || silent.iter().any(|member| member.server == server);
             DisconnectedSession {

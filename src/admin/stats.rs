@@ -5,10 +5,11 @@ use super::api::NodeWatchers;
 use super::certificate::CertificateLife;
 use super::failures::{LeaderFailure, PeerRestart};
 use super::integrity::IntegrityStatus;
+use super::namespaces::Namespaces;
 use super::obstacles::Obstacles;
 use super::refusals::Refusals;
 use super::threads::ThreadLoads;
-use super::top::{LoadReport, NamespaceTraffic, OTHER_NAMESPACES};
+use super::top::LoadReport;
 use super::windows::{HistoryPoint, LatencyTotals, LatencyWindows};
 use super::write_path::WritePath;
 use falconer_config::reported::ReportedSettings;
@@ -123,7 +124,7 @@ pub struct ServerStats {
     pub totals: LatencyTotals,
     pub windows: LatencyWindows,
     /// Sampled traffic by top-level path component.
-    pub namespaces: BTreeMap<String, NamespaceTraffic>,
+    pub namespaces: Namespaces,
     /// Writes that the leader rejected for exceeding a quota, by top-level path component.
     pub quota_refusals: BTreeMap<String, u64>,
     /// Filled in for [`crate::fourletter::HISTORY`] and [`crate::fourletter::TOP`].
@@ -153,6 +154,7 @@ pub struct ServerStats {
     pub identities: BTreeMap<i64, String>,
     /// The sessions that the admin port has opened. Filled in for the same command.
     pub internal_sessions: BTreeSet<i64>,
+    pub session_scope: crate::sessions::SessionScope,
     pub symptoms: Symptoms,
     pub snapshots_failed: u64,
     pub started_unix_s: u64,
@@ -186,6 +188,10 @@ pub struct Symptoms {
     pub displaced_paths: Vec<String>,
     /// The zxid of a client that was rejected in the last minute for being ahead of this server.
     pub future_zxid: Option<Zxid>,
+    /// On a leader, the peers with other settings that decide what a request gets.
+    pub settings_differ_from: Vec<u16>,
+    /// The credentials on disk that would fail at a restart, and why. It names no file.
+    pub unusable_credentials: Option<String>,
 }
 
 /// How close a server is to delaying its clients for lack of memory.
@@ -222,24 +228,14 @@ impl ServerStats {
         self.serving && self.mode != ServerMode::ReadOnly
     }
 
-    /// Merges the per-namespace stats under one label, because their keys are the names of
-    /// top-level nodes.
+    /// Merges the stats of the top-level nodes under one label, except for those that the operator
+    /// has listed.
     pub fn hide_namespaces(&mut self) {
-        let traffic = std::mem::take(&mut self.namespaces)
-            .into_values()
-            .reduce(|all, one| NamespaceTraffic {
-                read_bytes: all.read_bytes + one.read_bytes,
-                reads: all.reads + one.reads,
-                written_bytes: all.written_bytes + one.written_bytes,
-                writes: all.writes + one.writes,
-            });
-        self.namespaces
-            .extend(traffic.map(|all| (OTHER_NAMESPACES.into(), all)));
-        let refusals = std::mem::take(&mut self.quota_refusals)
-            .into_values()
-            .reduce(|all, one| all + one);
-        self.quota_refusals
-            .extend(refusals.map(|all| (OTHER_NAMESPACES.into(), all)));
+        self.namespaces.hide_unlisted();
+        for (name, count) in std::mem::take(&mut self.quota_refusals) {
+            let shown = self.namespaces.public_name(&name);
+            *self.quota_refusals.entry(shown.into()).or_default() += count;
+        }
     }
 
     /// Returns the reason the server should not receive clients, or `None` if it is ready.

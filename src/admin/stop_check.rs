@@ -34,6 +34,17 @@ impl StopCheck {
         id: u16,
         now: Instant,
     ) -> Option<Result<String, String>> {
+        let answer = self.check_quorum(found, id, now)?;
+        // Second, because callers wait for a quorum but not for new files.
+        Some(answer.and_then(|why| check_return(&found.servers, id).map(|()| why)))
+    }
+
+    fn check_quorum(
+        &mut self,
+        found: &EnsembleReport,
+        id: u16,
+        now: Instant,
+    ) -> Option<Result<String, String>> {
         if let Err(why) = check_stop(&found.servers, id, u64::MAX) {
             return Some(Err(why));
         }
@@ -45,6 +56,18 @@ impl StopCheck {
         let later_txns = zxid.since(first_zxid).unwrap_or(0);
         let answer = check_stop(&found.servers, id, later_txns);
         (answer.is_ok() || now >= since + BACKLOG_TIME_MAX).then_some(answer)
+    }
+}
+
+/// Fails if the server could not start again with the credentials on its disk.
+fn check_return(servers: &[SurveyedServer], id: u16) -> Result<(), String> {
+    let mut statuses = servers.iter().filter_map(|seen| seen.status.as_ref());
+    let own = statuses.find(|status| status.id == id);
+    match own.and_then(|status| status.symptoms.unusable_credentials.as_ref()) {
+        Some(why) => Err(format!(
+            "Server {id} cannot be stopped, because it could not return: {why}."
+        )),
+        None => Ok(()),
     }
 }
 
@@ -218,6 +241,26 @@ mod tests {
 
         let of_the_lagging_one = StopCheck::default().on_survey(&lagging(100, 50), 2, start);
         assert!(of_the_lagging_one.unwrap().is_ok());
+    }
+
+    #[test]
+    fn unusable_credentials_come_after_the_quorum() {
+        let mut found = lagging(100, 0);
+        let own = found.servers[2].status.as_mut().unwrap();
+        own.symptoms.unusable_credentials = Some("its keytab cannot be read".into());
+        let answer = |found: &EnsembleReport, id| {
+            StopCheck::default()
+                .on_survey(found, id, Instant::now())
+                .unwrap()
+        };
+        assert!(
+            answer(&found, 3)
+                .unwrap_err()
+                .ends_with("its keytab cannot be read.")
+        );
+        assert!(answer(&found, 2).is_ok());
+        found.servers[1].status = None;
+        assert!(answer(&found, 3).unwrap_err().contains("are not ready"));
     }
 
     #[test]

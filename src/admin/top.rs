@@ -8,7 +8,7 @@ use super::threads::ThreadStats;
 use super::windows::{MINUTE_MS, TICK_MS};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 
 const TICK_S: f64 = TICK_MS as f64 / 1000.0;
 /// Entries kept per tick, and entries shown, for each measure.
@@ -23,10 +23,6 @@ const BUSY_SHARE: f64 = 0.05;
 const DOMINANT_SHARE: f64 = 0.9;
 /// Slow requests shown, for reads and for writes separately.
 const SLOWEST_SHOWN: usize = 10;
-/// Maximum number of top-level path components tracked. Further ones are counted as
-/// [`OTHER_NAMESPACES`].
-const NAMESPACES_MAX: usize = 100;
-pub(super) const OTHER_NAMESPACES: &str = "other";
 
 /// An aggregate of one client's similar requests or watches.
 #[derive(Clone, Debug, Default)]
@@ -221,6 +217,10 @@ fn heaviest(entries: impl Iterator<Item = TopEntry>, most: usize) -> Vec<TopEntr
 #[serde(default)]
 pub struct StageLatencies {
     pub queue: u64,
+    /// The parts of a write's `queue`: see [`falconer_core::timing::QueueParts`].
+    pub admission: u64,
+    pub leader: u64,
+    pub log_wait: u64,
     pub log: u64,
     pub quorum: u64,
     pub apply: u64,
@@ -334,20 +334,10 @@ struct TopTick {
     slowest: Vec<Slow>,
 }
 
-/// Traffic under one top-level path component since startup.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct NamespaceTraffic {
-    pub read_bytes: u64,
-    pub reads: u64,
-    pub written_bytes: u64,
-    pub writes: u64,
-}
-
-/// Accumulates the last minute of samples, and per-namespace totals.
+/// Accumulates the last minute of samples.
 #[derive(Default)]
 pub struct TopTracker {
     ticks: VecDeque<TopTick>,
-    namespaces: BTreeMap<String, NamespaceTraffic>,
 }
 
 impl TopTracker {
@@ -358,7 +348,7 @@ impl TopTracker {
         samples: impl Iterator<Item = LoadSample>,
         slowest: Vec<Slow>,
     ) {
-        let groups = grouped(samples.inspect(|one| self.count_namespace(one)));
+        let groups = grouped(samples);
         let groups = groups.map(|group| heaviest(group.into_iter(), KEPT));
         let since_ms = self.ticks.back().map_or(0, |last| at_ms - last.at_ms);
         self.ticks.push_back(TopTick {
@@ -374,36 +364,6 @@ impl TopTracker {
         {
             self.ticks.pop_front();
         }
-    }
-
-    fn count_namespace(&mut self, one: &LoadSample) {
-        let Some(name) = one
-            .path
-            .strip_prefix('/')
-            .and_then(|rest| rest.split('/').next())
-            .filter(|name| !name.is_empty())
-        else {
-            return;
-        };
-        // Reads do not validate their paths.
-        let is_valid = falconer_tree::path::validate(&one.path[..1 + name.len()]);
-        let is_known = is_valid
-            && (self.namespaces.len() < NAMESPACES_MAX || self.namespaces.contains_key(name));
-        let namespace = self
-            .namespaces
-            .entry(if is_known { name } else { OTHER_NAMESPACES }.to_owned())
-            .or_default();
-        let (bytes, count) = if one.is_write {
-            (&mut namespace.written_bytes, &mut namespace.writes)
-        } else {
-            (&mut namespace.read_bytes, &mut namespace.reads)
-        };
-        *bytes += one.bytes.round() as u64;
-        *count += one.requests.round() as u64;
-    }
-
-    pub fn namespaces(&self) -> &BTreeMap<String, NamespaceTraffic> {
-        &self.namespaces
     }
 
     /// Returns the averages over the last minute, combined with the current `watches`. The report
@@ -528,14 +488,6 @@ mod tests {
             (top.addresses.len(), slowest.len(), slowest[0], slowest[10]),
             (0, 12, 30_000, 70)
         );
-        assert_eq!(
-            heaviest.namespaces()["a"],
-            NamespaceTraffic {
-                read_bytes: 120,
-                reads: 12,
-                ..NamespaceTraffic::default()
-            }
-        );
     }
 
     #[test]
@@ -627,6 +579,5 @@ mod tests {
             (0..10_000).map(|n| sample(&format!("/n{n}"), "10.0.0.1", f64::from(1 + n % 100)));
         heaviest.tick(0, many, Vec::new());
         assert_eq!(heaviest.ticks[0].groups[2].len(), KEPT);
-        assert_eq!(heaviest.namespaces().len(), NAMESPACES_MAX + 1);
     }
 }

@@ -15,6 +15,8 @@ pub struct LatencyTotals {
     pub operations: Vec<LatencyHistogram>,
     /// Write latencies, indexed by stage. Empty unless requested.
     pub stages: Vec<LatencyHistogram>,
+    /// The parts of their queue time, in the order of `QueueParts::NAMES`.
+    pub queue_parts: Vec<LatencyHistogram>,
     pub log: Log,
 }
 

@@ -15,6 +15,8 @@ const WINDOW_MS: u64 = 20_000;
 const SLOW_MEDIAN_MS: u64 = 500;
 const SLOW_TICKS_MIN: usize = 3;
 const SATURATED_PERCENT: f64 = 85.0;
+/// The p99 latency of log writes above which a disk is slow.
+pub(crate) const SYNC_SLOW_US: u64 = 50_000;
 
 /// The figures are the second highest of the window's ticks, so they outlast the slowness that they
 /// explain.
@@ -26,6 +28,10 @@ pub struct WritePath {
     pub log_write_ms: u64,
     pub quorum_wait_ms: u64,
     pub saturated_thread: Option<SaturatedThread>,
+    /// Whether a snapshot was being written the last time that log writes were slow.
+    pub was_beside_snapshot: bool,
+    /// For how long log writes have been fast since.
+    pub recovered_for_ms: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -48,6 +54,8 @@ struct Totals {
     stages: Vec<LatencyHistogram>,
     syncs: LatencyHistogram,
     quorums: LatencyHistogram,
+    snapshots: u64,
+    is_writing_snapshot: bool,
 }
 
 struct Tick {
@@ -64,6 +72,10 @@ struct Tick {
 pub struct WritePathWindow {
     last: Totals,
     ticks: VecDeque<Tick>,
+    /// The last tick with slow log writes, and whether it had a snapshot.
+    slow_sync: Option<(u64, bool)>,
+    /// The last tick with log writes.
+    synced_ms: u64,
 }
 
 impl WritePathWindow {
@@ -73,18 +85,31 @@ impl WritePathWindow {
             stages: totals.stages.clone(),
             syncs: totals.log.syncs.clone(),
             quorums: totals.log.quorums.clone(),
+            snapshots: totals.log.snapshots.count(),
+            is_writing_snapshot: totals.log.is_writing_snapshot,
         };
         let last = &self.last;
         let writes = now.writes.since(&last.writes);
         let stages = now.stages.iter().zip(&last.stages);
         let mean_ms = |times: LatencyHistogram| times.sum_us() / times.count().max(1) / 1000;
 
+        let syncs = now.syncs.since(&last.syncs);
+        if syncs.count() > 0 {
+            self.synced_ms = now_ms;
+        }
+        if syncs.quantile_us(0.99) > SYNC_SLOW_US {
+            let has_snapshot = now.is_writing_snapshot
+                || last.is_writing_snapshot
+                || now.snapshots != last.snapshots;
+            self.slow_sync = Some((now_ms, has_snapshot));
+        }
+
         self.ticks.retain(|tick| tick.at_ms + WINDOW_MS > now_ms);
         self.ticks.push_back(Tick {
             at_ms: now_ms,
             median_ms: (writes.count() > 0).then(|| writes.quantile_us(0.5) / 1000),
             stages_us: stages.map(|(now, last)| now.since(last).sum_us()).collect(),
-            log_write_ms: mean_ms(now.syncs.since(&last.syncs)),
+            log_write_ms: mean_ms(syncs),
             quorum_wait_ms: mean_ms(now.quorums.since(&last.quorums)),
             saturated_thread: saturated_thread(threads),
         });
@@ -106,6 +131,10 @@ impl WritePathWindow {
             log_write_ms: second_highest(|tick| tick.log_write_ms),
             quorum_wait_ms: second_highest(|tick| tick.quorum_wait_ms),
             saturated_thread: saturated.nth_back(1).cloned(),
+            was_beside_snapshot: self.slow_sync.is_some_and(|(_, has_snapshot)| has_snapshot),
+            recovered_for_ms: self
+                .slow_sync
+                .map_or(0, |(at_ms, _)| self.synced_ms - at_ms),
         }
     }
 

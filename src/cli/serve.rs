@@ -9,7 +9,6 @@ use falconer_config::placement::ThreadPlacement;
 use falconer_config::{
     ConfigError, ConfigSources, LoadOptions, LoadedSettings, SettingFlag, Settings,
 };
-use falconer_host::table::aligned;
 use falconer_log::superblock::{self, Superblock};
 use falconer_runtime::logging::{self, stderr_line};
 use falconer_runtime::os::files::ReadOnlyDisk;
@@ -84,11 +83,16 @@ pub(crate) fn run(arguments: &Serve) -> ExitCode {
             return Exit::Usage.into();
         }
     };
+    let profile = arguments.settings.profile.as_deref().unwrap_or("default");
     if arguments.settings.check {
         for warning in &warnings {
             stderr_line!("{warning}");
         }
-        return print(Serve::describe(&config), Exit::Clean).into();
+        return print(
+            config.to_toml() + "\n" + &config.to_comments(profile),
+            Exit::Clean,
+        )
+        .into();
     }
     if let Err(error) = logging::start(&config) {
         stderr_line!("{error}");
@@ -98,9 +102,9 @@ pub(crate) fn run(arguments: &Serve) -> ExitCode {
         tracing::warn!("{warning}");
     }
 
-    let profile = arguments.settings.profile.as_deref().unwrap_or("default");
     let options = ServeOptions {
         is_new: arguments.settings.new,
+        profile,
         prepared: None,
         reload: &|| arguments.reload(&config),
         on_serving: &|endpoints| {
@@ -200,22 +204,6 @@ impl Serve {
             stderr_line!("{warning}");
         }
         Ok(loaded)
-    }
-
-    /// Returns the output of `--check`: the settings as TOML, then the placement of the threads on
-    /// this machine as comments.
-    fn describe(config: &Settings) -> String {
-        let machine = config.machine();
-        let placement = ThreadPlacement::plan(&machine, config);
-        let lines = [
-            format!("This machine: {machine}"),
-            format!("Threads: {placement}"),
-        ]
-        .into_iter()
-        .chain(aligned(&placement.table(&machine)));
-        lines.fold(config.to_toml() + "\n", |text, line| {
-            text + "# " + &line + "\n"
-        })
     }
 
     /// Returns the configuration sources: profile, file and flags.

@@ -31,7 +31,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 /// Show the status of all servers of an ensemble, and any problems.
 ///
 /// REQUESTS and LOG P99, the p99 latency of log writes, cover the last minute. The exit code is 1
-/// if there is any problem other than mixed versions. With --json, the field `state` is "healthy",
+/// if there is any problem other than mixed versions or settings. With --json, the field `state` is "healthy",
 /// "warning" or "outage".
 #[derive(Args, Debug)]
 pub struct StatusCommand {
@@ -46,8 +46,8 @@ pub struct StatusCommand {
     /// Print the full status as JSON.
     #[arg(long)]
     json: bool,
-    /// Only check whether a server can be stopped now without losing the quorum, and exit with 1 if
-    /// not. Default: the one in --server.
+    /// Only check whether a server can be stopped now without losing the quorum, and has the
+    /// credentials to return. Exit with 1 if not. Default: the one in --server.
     #[arg(long, value_name = "ID", num_args = 0..=1, conflicts_with = "json")]
     can_stop: Option<Option<u16>>,
     /// Only check whether the servers in --server are ready, and exit with 1 if not.
@@ -60,7 +60,7 @@ pub struct StatusCommand {
     tls: TlsOptions,
 }
 
-/// Exits with 0 if there are no findings other than those of a rolling upgrade, and with 1
+/// Exits with 0 if there are no findings other than those of a rolling change, and with 1
 /// otherwise.
 pub(crate) fn run(arguments: &StatusCommand) -> Exit {
     let (addresses, tls) = match arguments.tls.servers(arguments.server.as_deref()) {
@@ -124,7 +124,7 @@ pub(crate) fn run(arguments: &StatusCommand) -> Exit {
     };
     print(
         text,
-        if wrong.iter().all(Finding::is_part_of_upgrade) {
+        if wrong.iter().all(Finding::is_part_of_rolling_change) {
             Exit::Clean
         } else {
             Exit::Failed

@@ -53,6 +53,7 @@ pub use links::LinkFiles;
 pub use load::{
     ConfigSources, LoadOptions, LoadedSettings, SettingFlag, load, load_for_data, load_with,
 };
+pub use printing::SharedSettings;
 pub use settings::{
     AdminSection, AuditSection, DataSection, KeeperSection, LearnersSection, LimitsSection,
     SETTINGS, SaslSection, Settings, TuningSection,

@@ -74,8 +74,8 @@ impl MembershipLines {
         Ok(())
     }
 
-    /// Returns the servers in file order with their groups and weights, and any warnings.
-    pub(crate) fn finish(mut self) -> Result<(Vec<ListedMember>, Vec<String>), ConfigError> {
+    /// Returns the servers in file order with their groups and weights.
+    pub(crate) fn finish(mut self) -> Result<Vec<ListedMember>, ConfigError> {
         for l in &mut self.listed {
             l.group = self.groups.remove(&l.server.id).map(|(_, group)| group);
             l.server.weight = self
@@ -83,21 +83,15 @@ impl MembershipLines {
                 .remove(&l.server.id)
                 .map_or(1, |(_, weight)| weight);
         }
-        let mut said = Vec::new();
         // A standalone server does not vote, so stray group and weight lines are harmless.
-        if self.listed.len() > 1 {
-            if let Some((id, (place, _))) = self.groups.into_iter().chain(self.weights).next() {
-                return Err(ConfigError::Refused {
-                    place,
-                    what: format!("there is no server.{id}"),
-                });
-            }
-            let place = &self.listed[0].place;
-            said.push(format!(
-                "{place}: election ports are not used: all peer traffic goes to the first port of \
-                 each server"
-            ));
+        if self.listed.len() > 1
+            && let Some((id, (place, _))) = self.groups.into_iter().chain(self.weights).next()
+        {
+            return Err(ConfigError::Refused {
+                place,
+                what: format!("there is no server.{id}"),
+            });
         }
-        Ok((self.listed, said))
+        Ok(self.listed)
     }
 }

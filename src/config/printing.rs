@@ -1,8 +1,49 @@
 //! Prints and compares the settings, through the table. No output contains a secret.
 
+use crate::placement::ThreadPlacement;
 use crate::settings::{SETTINGS, Settings};
 use crate::{toml_rates, toml_servers};
+use falconer_host::table::aligned;
+use std::collections::BTreeMap;
 use std::fmt;
+
+/// The settings that give a request another result on one server than on another.
+const SHARED_KEYS: [&str; 31] = [
+    "auth.ensembles",
+    "auth.required",
+    "auth.schemes",
+    "auth.super_certificate",
+    "client.frame_bytes_max",
+    "container.check_interval_ms",
+    "container.deletions_per_minute_max",
+    "container.never_used_ms",
+    "digest_auth.algorithm",
+    "digest_auth.enabled",
+    "digest_auth.super_digest",
+    "features.enforce_quota",
+    "features.extended_types",
+    "features.reconfig",
+    "features.skip_acl",
+    "feed.enabled",
+    "feed.open_history",
+    "keeper.enabled",
+    "limits.acl_bytes_max",
+    "limits.acl_entries_max",
+    "limits.multi_read_data_bytes_max",
+    "limits.multi_read_ops_max",
+    "replication.linearizable_reads",
+    "sasl.principal_rules",
+    "sasl.remove_host",
+    "sasl.remove_realm",
+    "sasl.super_password",
+    "sasl.super_users",
+    "session.timeout_ms_max",
+    "session.timeout_ms_min",
+    "watch.replay",
+];
+
+/// The values of the settings that all servers of an ensemble should share, by key.
+pub type SharedSettings = BTreeMap<String, String>;
 
 impl Settings {
     /// Returns the settings as loadable TOML. Secrets are omitted, with a comment saying whether
@@ -36,6 +77,34 @@ impl Settings {
         text
     }
 
+    /// Returns the profile, and the placement of the threads on this machine, as TOML comments.
+    pub fn to_comments(&self, profile: &str) -> String {
+        let machine = self.machine();
+        let placement = ThreadPlacement::plan(&machine, self);
+        let summary = [
+            format!("Profile: {profile}"),
+            format!("This machine: {machine}"),
+            format!("Threads: {placement}"),
+        ];
+        let lines = summary
+            .into_iter()
+            .chain(aligned(&placement.table(&machine)));
+        lines.map(|line| format!("# {line}\n")).collect()
+    }
+
+    /// Of a secret, the result says only whether it is set.
+    pub fn shared(&self) -> SharedSettings {
+        let shared = SETTINGS
+            .iter()
+            .filter(|setting| SHARED_KEYS.contains(&setting.key));
+        let entries = shared.map(|setting| {
+            let state = setting.field.state(self);
+            let presence = if state.is_set { "set" } else { "not set" };
+            (setting.key.into(), state.toml.unwrap_or(presence.into()))
+        });
+        entries.collect()
+    }
+
     /// Returns the keys of the settings that differ in `other`. A secret differs only if just one
     /// of the two has it.
     pub fn changed_settings(&self, other: &Settings) -> Vec<&'static str> {
@@ -50,5 +119,15 @@ impl Settings {
 impl fmt::Debug for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.to_toml())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_shared_key_is_a_setting() {
+        assert!(Settings::default().shared().keys().eq(SHARED_KEYS));
     }
 }

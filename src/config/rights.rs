@@ -15,7 +15,7 @@ pub enum Right {
     /// Nothing, but browsers cannot use it across origins. It changes only statistics.
     Reset,
     /// The response contains paths. While authentication is enforced, it needs an operator or a
-    /// whitelist that names the command.
+    /// whitelist that names the command. Over HTTP, a caller sees only the paths that it may read.
     Paths,
     /// The node's ACL must allow everyone to read it, and authentication must not be enforced. A
     /// caller on another host also needs a certificate, or `admin.anonymous_reads`. Otherwise it

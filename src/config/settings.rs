@@ -286,10 +286,11 @@ declare_settings! {
         /// Allocate the disk space of each log segment in advance, and a reserve for sessions and
         /// deletes. Turn it off only for tests: writes are slower, and a full disk stops them all.
         preallocate: bool = true, SWITCH;
-        /// Number of transactions between snapshots. If the last snapshot is larger than 8 MiB, the
-        /// next one waits until the log written since is as large as that snapshot.
+        /// Maximum number of transactions between snapshots. Each server draws a number between half
+        /// and all of this, so the default's mean is 100,000. If the last snapshot is larger than
+        /// 8 MiB, the next one waits until the log written since is as large as that snapshot.
         #[zoo = "snapCount"]
-        snapshot_txns: u32 = 100_000, number(2, U32_MAX);
+        snapshot_txns: u32 = 133_333, number(2, U32_MAX);
         /// Amount of log, in KiB, after which the next snapshot starts at the latest. If it is not
         /// set, or 0, the log of a large tree grows to about the size of its snapshot.
         #[zoo = "snapSizeLimitInKb"]
@@ -618,6 +619,9 @@ declare_settings! {
         /// if a zoo.cfg selects ZooKeeper's Prometheus provider.
         #[zoo = "metricsProvider.httpPort"]
         port: u16 = 0, number(0, 65_535);
+        /// Nodes whose traffic the metrics show by name to every caller, even if clients must
+        /// authenticate. A request counts for the longest of these paths that it is below.
+        paths: Vec<String> = Vec::new(), NODE_PATHS;
     }
 
     /// Standing in for ClickHouse Keeper.
@@ -652,6 +656,8 @@ declare_settings! {
         level: String = "info".into(), LOG_LEVEL;
         /// Log format: plain text, or one JSON object per line.
         format: LogFormat = LogFormat::Text, LOG_FORMAT;
+        /// Log the requests that take at least this long. 0: none.
+        slow_request_ms: u64 = 50, number(0, 3_600_000);
     }
 
     /// The audit log.

@@ -311,6 +311,15 @@ pub(crate) const ACL_SCHEMES: Syntax<Vec<String>> = Syntax::Text {
     show: |schemes| show_list(schemes),
 };
 
+pub(crate) const NODE_PATHS: Syntax<Vec<String>> = Syntax::Text {
+    allowed: "comma-separated paths of nodes other than /",
+    parse: |text| {
+        let is_node = |path: &String| path != "/" && falconer_wire::path::validate(path);
+        Some(parse_list(text)).filter(|paths| paths.iter().all(is_node))
+    },
+    show: |paths| show_list(paths),
+};
+
 pub(crate) const PRINCIPAL_RULES: Syntax<String> = Syntax::Text {
     allowed: "DEFAULT, or `RULE:[PARTS:FORMAT](REGEX)s/FROM/TO/g`, or several",
     parse: |text| (!text.trim().is_empty()).then(|| text.into()),

@@ -153,10 +153,7 @@ pub(crate) fn apply(
         )?;
     }
     auth.finish(builder)?;
-    let (listed, warnings) = members.finish()?;
-    for text in warnings {
-        builder.warn(text);
-    }
+    let listed = members.finish()?;
     if !listed.is_empty() {
         builder.set_servers(listed);
     }

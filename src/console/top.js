@@ -28,6 +28,11 @@ const STAGES = [
   [(stages) => stages.quorum, "quorum wait", "one"],
   [(stages) => stages.apply + stages.send, "apply and send", "good"],
 ];
+const QUEUE_PARTS = [
+  ["admission", "of the queue for admission"],
+  ["leader", "of the queue to the leader and back"],
+  ["log_wait", "of the queue for the log"],
+];
 
 /** The heaviest of a group by one measure, and what they have of another. */
 function bars({ key, to = () => null }, group, measure, total) {
@@ -54,7 +59,8 @@ function threadBars(threads) {
 
 function row(request, index, all) {
   const stages = STAGES.map(([read, what, colour]) => ({ what, colour, us: request.stages ? read(request.stages) : 0 })).filter(({ us }) => us > 0);
-  const told = stages.map(({ what, us }) => `${time(us)} ${what}`).join("\n");
+  const parts = QUEUE_PARTS.filter(([key]) => request.stages?.[key]).map(([key, what]) => ({ what, us: request.stages[key] }));
+  const told = [...stages, ...parts].map(({ what, us }) => `${time(us)} ${what}`).join("\n");
   const longest = Math.max(...all.map(({ us }) => us));
   const bar = h("div.stages", { style: `width:${Math.max(4, (100 * request.us) / longest)}%` }, stages.map(({ colour, us }) => h("span", { style: `flex:${us};background:var(--${colour})` })));
   return h("tr", {},

@@ -117,7 +117,9 @@ pub(crate) fn reply_bytes(state: &TreeView, session: i64, request: &Request<'_>)
         Request::Extension(ExtensionRequest::ListWithStatsAndData { path, data, .. }) => {
             children(path, NAME + SMALL + if *data { DATA } else { 0 })
         }
-        Request::Extension(ExtensionRequest::ChildrenPage(_)) => PAGE_BYTES_MAX,
+        Request::Extension(
+            ExtensionRequest::ChildrenPage(_) | ExtensionRequest::SubtreePage { .. },
+        ) => PAGE_BYTES_MAX,
         Request::GetAcl { path } => state
             .find(path)
             .map_or(0, |node| acl::acl_bytes(state.acl(node.acl_id()))),

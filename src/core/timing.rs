@@ -159,6 +159,37 @@ impl WriteStage {
     }
 }
 
+/// The parts of [`WriteStage::Queue`], in microseconds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct QueueParts {
+    /// The shard holds the write back until the pipeline has room.
+    pub admission_us: u64,
+    /// The write travels to the leader, is ordered there, and returns in a batch.
+    pub leader_us: u64,
+    /// Its batch waits for this server's log, which is busy with earlier ones.
+    pub log_wait_us: u64,
+}
+
+impl QueueParts {
+    pub const NAMES: [&'static str; 3] = ["admission", "leader", "log_wait"];
+
+    /// Divides a write's `queue_us`. Its batch may have waited for the log before the write joined.
+    pub fn of(queue_us: u64, admission_us: u64, batch_wait_us: u64) -> QueueParts {
+        let admission_us = admission_us.min(queue_us);
+        let log_wait_us = batch_wait_us.min(queue_us - admission_us);
+        QueueParts {
+            admission_us,
+            leader_us: queue_us - admission_us - log_wait_us,
+            log_wait_us,
+        }
+    }
+
+    /// In the order of [`QueueParts::NAMES`].
+    pub fn all_us(&self) -> [u64; 3] {
+        [self.admission_us, self.leader_us, self.log_wait_us]
+    }
+}
+
 /// Longer durations are clamped to this value.
 const LONGEST_US: u64 = 60_000_000;
 
@@ -294,6 +325,9 @@ pub struct Log {
     pub sizes: SizeStats,
     /// Time taken to write each snapshot.
     pub snapshots: LatencyHistogram,
+    /// Their total size.
+    pub snapshot_bytes: u64,
+    pub is_writing_snapshot: bool,
     /// Committed transactions: those proposed by this server, and those proposed by another.
     pub committed: u64,
     pub learned: u64,

@@ -16,8 +16,6 @@ const VARIABLES: [&str; 5] = [
     "FALCONER_SOURCE_SASL",
     "FALCONER_TLS_PASSWORD",
 ];
-/// In lower case, the ends of the `-D` keys whose value is a password or its hash.
-const KEY_ENDS: [&str; 2] = ["password", "digest"];
 
 /// Returns the offset at which a password starts in `word`, which follows `previous`. The password
 /// may extend to the end of the word. A word may be a whole command, as after `sh -c`.
@@ -43,10 +41,9 @@ fn start_in_part(previous: &[u8], part: &[u8]) -> Option<usize> {
     let name_bytes = part.iter().position(|byte| *byte == b'=')?;
     let name = &part[..name_bytes];
     let is_variable = VARIABLES.iter().any(|variable| variable.as_bytes() == name);
+    // A key does not show whether its value is secret: it may be misspelt, or another program's.
     let is_property = previous == b"-D" || name.starts_with(b"-D");
-    let key = name.to_ascii_lowercase();
-    let is_secret_key = KEY_ENDS.iter().any(|end| key.ends_with(end.as_bytes()));
-    (is_option(name) || is_variable || (is_property && is_secret_key)).then_some(name_bytes + 1)
+    (is_option(name) || is_variable || is_property).then_some(name_bytes + 1)
 }
 
 #[cfg(test)]
@@ -60,7 +57,7 @@ mod tests {
             ("ls", "--sasl=a:b", Some("a:b")),
             ("serve", "-Dssl.keyStore.password=b", Some("b")),
             ("-D", "digest_auth.super_digest=a:b=", Some("a:b=")),
-            ("serve", "-Dssl.keyStore.passwordPath=/a", None),
+            ("serve", "-Dsasl.jaas.config=a b", Some("a b")),
             ("-c", "falconer ls / --sasl a:b | wc", Some("a:b | wc")),
             ("1s", "FALCONER_AUTH=digest:a:b x", Some("digest:a:b x")),
             ("/a", "password=b", None),

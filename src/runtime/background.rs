@@ -14,6 +14,7 @@ use falconer_core::pipeline::work::{
     BackgroundTask, FatalDiskError, LaneWorker, TaskLane, TaskResult,
 };
 use falconer_core::shard::LongRead;
+use falconer_log::snapshot::SnapshotPointer;
 use falconer_tree::TreeView;
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -127,7 +128,11 @@ fn spawn(
             let mut next = Some(first);
             while let Some(task) = next {
                 huge_pages.before(&task);
+                let started = Instant::now();
                 let outcome = worker.run(task);
+                if let Ok(TaskResult::SnapshotWritten(Ok(snapshot))) = &outcome {
+                    log_snapshot(snapshot, started.elapsed());
+                }
                 if matches!(
                     outcome,
                     Ok(TaskResult::Job(_) | TaskResult::SnapshotWritten(_))
@@ -152,6 +157,21 @@ fn spawn(
         }
     })?;
     Ok(sender)
+}
+
+/// Logs a snapshot that may have delayed writes. A small tree under load writes several per second.
+fn log_snapshot(snapshot: &SnapshotPointer, took: Duration) {
+    const LOGGED_BYTES_MIN: u64 = 32 << 20;
+    const LOGGED_TIME_MIN: Duration = Duration::from_millis(100);
+
+    if snapshot.bytes >= LOGGED_BYTES_MIN || took >= LOGGED_TIME_MIN {
+        tracing::info!(
+            zxid = %snapshot.position.zxid,
+            size_kib = snapshot.bytes >> 10,
+            duration_ms = took.as_millis() as u64,
+            "wrote a snapshot"
+        );
+    }
 }
 
 /// Waits for a task. Returns `None` when the server stops.

@@ -17,6 +17,7 @@ use crate::progress::LoadProgress;
 use crate::receive_window::ReceiveBudget;
 use crate::resources::ResourcePlan;
 use crate::ring::IoRing;
+use crate::running_settings::RunningSettings;
 use crate::thread_load::ThreadMonitor;
 use crate::tls_layer::PortTransport;
 use falconer_admin::{ConnectionStats, ReplicationStats, ServerStats, StatsListings};
@@ -33,6 +34,7 @@ use falconer_core::pipeline::{BackupSource, ClockReading, CoreControl, LoadPermi
 use falconer_core::sequencer::SequencerQueueStats;
 use falconer_core::shard::rates::RateLimiter;
 use falconer_core::shard::sampler::{RequestSample, SlowRequest};
+use falconer_core::shard::slow_clients::SlowClients;
 use falconer_core::shard::{
     CreditPool, LongReply, NodeWatcher, ShardReport, SharedBudgets, WatchPage, WatchSample,
 };
@@ -196,6 +198,7 @@ pub(crate) struct CoreReport {
     /// Response latencies, indexed by operation, and write latencies, indexed by stage.
     pub times: Vec<LatencyHistogram>,
     pub stages: Vec<LatencyHistogram>,
+    pub queue_parts: Vec<LatencyHistogram>,
     /// Log stats. Set by the pipeline core, as are `tree_bytes` (memory of nodes and sessions) and
     /// `waits` (queue sizes).
     pub log: Log,
@@ -214,6 +217,7 @@ pub(crate) struct CoreReport {
     /// Requests sampled since the last [`TAKE`].
     pub samples: Vec<RequestSample>,
     pub slowest: Vec<SlowRequest>,
+    pub slow_clients: SlowClients,
     /// For [`falconer_admin::fourletter::TOP`].
     pub some_watches: Vec<WatchSample>,
 }
@@ -353,6 +357,7 @@ pub(crate) struct ServerShared {
     started: Duration,
     /// This server's line in the membership that it has loaded, if it has one.
     pub(crate) loaded_line: OnceLock<Member>,
+    pub(crate) settings: RunningSettings,
     /// Set when the admin port is open.
     pub(crate) admin_address: OnceLock<SocketAddr>,
     /// Set when the admin thread runs.
@@ -368,6 +373,7 @@ impl ServerShared {
         learners: bool,
         audit: Option<AuditLog>,
         plan: ResourcePlan,
+        settings: RunningSettings,
     ) -> io::Result<ServerShared> {
         let count = shards + usize::from(dedicated) + usize::from(learners);
         Ok(ServerShared {
@@ -397,6 +403,7 @@ impl ServerShared {
             rates: Mutex::default(),
             started: boot_time(),
             loaded_line: OnceLock::new(),
+            settings,
             admin_address: OnceLock::new(),
             admin_thread: OnceLock::new(),
         })

@@ -177,6 +177,7 @@ fn shard_limits(config: &Settings, plan: &ResourcePlan) -> ShardLimits {
     let limits = &config.limits;
     ShardLimits {
         frame_bytes_max: config.client.frame_bytes_max,
+        has_zookeeper_followers: config.learners.are_expected(),
         set_watches_bytes_max: limits.set_watches_bytes_max as usize,
         requests_per_connection_max: limits.requests_per_connection_max as usize,
         held_bytes_max: limits.held_bytes_max as usize,
@@ -219,6 +220,10 @@ pub(crate) fn shard_config(
         read_work_max: READ_WORK_MAX,
         event_work_max: TURN_WORK_MAX,
         credit_pool: server.credit_pool.clone(),
+        slow_request_us: match config.log.slow_request_ms {
+            0 => u64::MAX,
+            ms => ms * 1000,
+        },
         handshake_timeout_ms: config.limits.handshake_timeout_ms,
         // Do not wait for the argument of a command that will be rejected.
         word_argument: if config.admin.four_letter_words.allows(*b"stmk") {
@@ -261,6 +266,14 @@ pub(crate) fn feed_config(config: &Settings, plan: &ResourcePlan) -> FeedConfig 
 /// snapshot.
 const LOG_SPACE_DIVISOR: u64 = 8;
 
+/// As in ZooKeeper, a snapshot is due between half and all of a limit.
+const EARLY_PERCENT_MAX: u64 = 50;
+
+/// Returns the limit for which the thresholds have this mean.
+fn limit_with_mean(mean: u64) -> u64 {
+    mean * 100 / (100 - EARLY_PERCENT_MAX / 2)
+}
+
 pub(crate) fn log_config(config: &Settings) -> LogConfig {
     let room_bytes = sys::room(&config.data.log_dir).map_or(0, |(_, total_bytes)| total_bytes);
     let defaults = LogConfig::default();
@@ -269,9 +282,11 @@ pub(crate) fn log_config(config: &Settings) -> LogConfig {
         Some(kib) => kib.saturating_mul(1024),
     };
     LogConfig {
-        snapshot_payload_bytes: defaults.snapshot_payload_bytes.min(payload_bytes_max),
+        snapshot_payload_bytes: limit_with_mean(defaults.snapshot_payload_bytes)
+            .min(payload_bytes_max),
         payload_bytes_max,
         snapshot_txns: u64::from(config.data.snapshot_txns),
+        early_percent_max: EARLY_PERCENT_MAX,
         snapshots_retained: config.data.snapshots_retained as usize,
         slots_for_fallback: (room_bytes / LOG_SPACE_DIVISOR / SEGMENT_BYTES as u64)
             .min(u64::from(u32::MAX)) as u32,

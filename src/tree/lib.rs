@@ -288,6 +288,12 @@ impl TreeState {
         self.reap.containers().map(|number| self.numbered(number))
     }
 
+    /// Returns the first Unix time in milliseconds at which a container or TTL node may be deleted.
+    /// `never_used_ms` is the lifetime of a container that never had a child, or 0 for no end.
+    pub fn next_reap_ms(&self, never_used_ms: i64) -> Option<i64> {
+        self.reap.first_due_ms(never_used_ms)
+    }
+
     /// Returns the containers created before `before_ms` (Unix time) that never had a child, oldest
     /// first.
     pub fn unused_containers(&self, before_ms: i64) -> impl Iterator<Item = NodeRef<'_>> {

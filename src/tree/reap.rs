@@ -64,6 +64,16 @@ impl ReapIndex {
         self.containers.iter().copied()
     }
 
+    /// Returns the first Unix time in milliseconds at which a node is due.
+    pub(super) fn first_due_ms(&self, never_used_ms: i64) -> Option<i64> {
+        let emptied = self.containers.first().map(|_| 0);
+        let unused = self.unused.first().filter(|_| never_used_ms > 0);
+        let unused = unused.map(|(ctime_ms, _)| ctime_ms.saturating_add(never_used_ms));
+        let expired = self.ttl.first().map(|(deadline_ms, _)| *deadline_ms);
+        let last_kept_ms = [emptied, unused, expired].into_iter().flatten().min()?;
+        Some(last_kept_ms.saturating_add(1))
+    }
+
     /// Returns the never-used containers created before `ms`, oldest first.
     pub(super) fn unused_before(&self, ms: i64) -> impl Iterator<Item = u32> {
         self.unused.range(..(ms, 0)).map(|(_, number)| *number)

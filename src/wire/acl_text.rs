@@ -38,6 +38,26 @@ impl EncodedAcl {
     }
 }
 
+/// Parses an ACL that a user wants to store.
+pub fn typed(text: &str) -> Result<EncodedAcl, String> {
+    let acl = encoded(text)?;
+    check_unmasked(&acl.list())?;
+    Ok(acl)
+}
+
+/// Fails for a `digest` id whose hash the server has replaced with `x`, as it does for readers
+/// without the admin permission. No password has that hash, so the entry locks its user out.
+pub fn check_unmasked(acl: &AclList<'_>) -> Result<(), String> {
+    let mut entries = acl.iter();
+    match entries.find(|entry| entry.scheme == "digest" && entry.id.ends_with(":x")) {
+        Some(masked) => Err(format!(
+            "the id {} is masked and matches no password; `falconer digest` prints a user's id",
+            masked.id
+        )),
+        None => Ok(()),
+    }
+}
+
 /// Parses an ACL.
 pub fn encoded(text: &str) -> Result<EncodedAcl, String> {
     let mut entries = Vec::new();
@@ -120,6 +140,7 @@ mod tests {
         assert_eq!(text(&encoded(several).unwrap().list()).join(","), several);
         let kubelet = "x509:CN=system:node:a,O=system:nodes:cdrwa";
         assert_eq!(text(&encoded(kubelet).unwrap().list()), [kubelet]);
+        assert!(typed(several).is_ok() && typed("world:anyone:r,digest:ann:x:r").is_err());
         for bad in ["", "world", "world:anyone", "world:anyone:x"] {
             assert!(encoded(bad).is_err(), "{bad:?}");
         }

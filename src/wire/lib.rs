@@ -28,6 +28,7 @@ pub mod record;
 pub mod request;
 pub mod response;
 pub mod shell;
+pub mod subtree_page;
 pub mod text;
 pub mod txn;
 pub mod zxid;

@@ -101,8 +101,8 @@ pub const EXPIRED_NODES_PER_TURN: usize = 2000;
 /// Maximum size of the child names, stats and data gathered into one response, unless a multiRead
 /// may be larger.
 pub const GATHERED_BYTES_MAX: usize = 32 << 20;
-/// Maximum size of the results of a multiRead with the default `jute.maxbuffer`. It grows in
-/// proportion to that setting.
+/// The results of a multiRead may have this size however little memory there is. With enough, they
+/// may have this multiple of the default `jute.maxbuffer`, or [`GATHERED_BYTES_MAX`].
 pub const MULTI_READ_BYTES_MAX: usize = 8 << 20;
 /// Maximum encoded size of the names in a page of children. It is below every client's default
 /// response limit.

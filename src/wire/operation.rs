@@ -90,7 +90,8 @@ impl Operation {
             | more::FILTERED_LIST
             | more::LIST_WITH_STATS_AND_DATA
             | LIST_RECURSIVE
-            | more::CHILDREN_PAGE => Operation::GetChildren,
+            | more::CHILDREN_PAGE
+            | more::SUBTREE_PAGE => Operation::GetChildren,
             opcode::MULTI_READ => Operation::MultiRead,
             opcode::ADD_WATCH
             | opcode::CHECK_WATCHES

@@ -9,7 +9,7 @@ use falconer_core::shard::bounds::ShardLimits;
 use falconer_wire::code::Code;
 use falconer_wire::extension::opcode as extension;
 use falconer_wire::feed::opcode as feed;
-use falconer_wire::limits::FRAME_BYTES_MAX;
+use falconer_wire::limits::{FRAME_BYTES_MAX, MULTI_READ_BYTES_MAX};
 use falconer_wire::request::keeper::LIST_RECURSIVE;
 use falconer_wire::request::{Request, opcode};
 
@@ -64,6 +64,7 @@ fn cases(world: &World) -> Vec<(i32, Vec<u8>)> {
             [parent, &text(""), &int(0), &int(0), &[1]].concat(),
         ),
         (extension::TYPED_STAT, child.into()),
+        (extension::SUBTREE_PAGE, [parent, &[1]].concat()),
         (extension::CHECK_NOT_EXISTS, [child, &int(1000)].concat()),
         (extension::CHECK_STAT, [child, any, &[0xff; 68]].concat()),
         (LIST_RECURSIVE, [&text("/"), any].concat()),
@@ -203,10 +204,13 @@ fn check_shape(shape: Shape, has_features: bool, findings: &mut Findings) {
             let ((codes, received), usage) = measure(|| world.exchange(client, &frames));
             let case =
                 format!("{count} of opcode {op} as {outer}, {shape:?}, features {has_features}");
+            // A multiRead costs its connection instead of receiving results beyond their limit.
+            let is_cut_off = outer == opcode::MULTI_READ && world.server.is_closed(client);
+            let withheld = if is_cut_off { MULTI_READ_BYTES_MAX } else { 0 };
             findings.check(
                 &case,
                 usage,
-                frames.len() + received,
+                frames.len() + received + withheld,
                 charged + world.server.shards[0].watches().bytes() as u64,
             );
             world.server.hang_up(client);

@@ -164,7 +164,7 @@ fn observe_extension(request: &ExtensionRequest<'_>) -> Option<ObservedOp> {
             Extension::TryRemove,
             conditional(OpKind::Delete, path, version),
         ),
-        ExtensionRequest::ChildrenPage(_) => ObservedOp {
+        ExtensionRequest::ChildrenPage(_) | ExtensionRequest::SubtreePage { .. } => ObservedOp {
             is_partial_list: true,
             is_substitute: true,
             ..list().into()

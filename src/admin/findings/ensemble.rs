@@ -1,8 +1,9 @@
 //! The findings that follow from comparing servers: a missing leader, lag, and differences in their
 //! data, versions and clocks.
 
-use super::list::{FindingList, MIXED_VERSIONS};
+use super::list::{FindingList, MIXED_SETTINGS, MIXED_VERSIONS};
 use super::surveyed::{SurveyedServer, statuses};
+use super::voters::joined;
 use crate::membership::ListedServer;
 use crate::severity::Severity;
 use crate::status::ServerStatus;
@@ -235,6 +236,18 @@ impl FindingList {
                 what,
                 "This is expected during a rolling upgrade. Finish the upgrade.",
             );
+        }
+        for status in answers.iter().filter(|status| status.leads()) {
+            let others = &status.symptoms.settings_differ_from;
+            if !others.is_empty() {
+                let others = joined(others.iter());
+                self.add(
+                    Severity::Warning,
+                    format!("{MIXED_SETTINGS}: a request may get another result on {others} than on {}.", status.id),
+                    "This is expected during a rolling change. The leader's log names the settings, \
+                     and so does GET /settings on an admin port.",
+                );
+            }
         }
         let clocks = || {
             answers

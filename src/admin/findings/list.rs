@@ -12,12 +12,13 @@ pub struct Finding {
 }
 
 pub(super) const MIXED_VERSIONS: &str = "Servers run different versions";
+pub(super) const MIXED_SETTINGS: &str = "Servers have different settings";
 
 impl Finding {
-    /// Whether a rolling upgrade causes this finding, so that it must not keep the upgrade from
-    /// continuing.
-    pub fn is_part_of_upgrade(&self) -> bool {
-        self.what.starts_with(MIXED_VERSIONS)
+    /// Whether a rolling upgrade or a rolling change of settings causes this finding, so that it
+    /// must not keep that from continuing.
+    pub fn is_part_of_rolling_change(&self) -> bool {
+        self.what.starts_with(MIXED_VERSIONS) || self.what.starts_with(MIXED_SETTINGS)
     }
 }
 

@@ -1,6 +1,7 @@
 //! The findings about one server: its disk, limits and certificate.
 
 use super::list::FindingList;
+use super::slowness::SNAPSHOT_ADVICE;
 use super::surveyed::SurveyError;
 use crate::certificate::DAY_S;
 use crate::obstacles::startup_progress;
@@ -9,13 +10,15 @@ use crate::severity::Severity;
 use crate::stats::{DiskUsage, NO_LEASE, ServerMode};
 use crate::status::ServerStatus;
 use crate::windows::MINUTE_MS;
+use crate::write_path::SYNC_SLOW_US;
 
 /// Free disk space that triggers a warning, and free space at which the log may soon be unable to
 /// grow. See [`is_below`].
 const DISK_LOW: (u64, u64) = (10, 20 << 30);
 const DISK_OUT: (u64, u64) = (3, 2 << 30);
 /// p99 fsync latency above which a disk is reported as slow.
-const SYNC_SLOW_US: u64 = 50_000;
+/// A slow disk has recovered once its log writes have been fast for this long.
+const RECOVERED_MS_MIN: u64 = 6000;
 const FILES_LOW_PERCENT: u64 = 90;
 
 /// A log write or an event loop that takes this long has stalled. An idle loop runs at every tick of
@@ -39,6 +42,26 @@ pub(super) fn has_slow_disk(status: &ServerStatus) -> bool {
 }
 
 impl FindingList {
+    fn slow_disk(&mut self, name: &str, status: &ServerStatus) {
+        let ms = status.recent.sync_p99_us / 1000;
+        let write_path = &status.symptoms.write_path;
+        let mut what = if write_path.recovered_for_ms >= RECOVERED_MS_MIN {
+            format!(
+                "The disk of {name} has recovered, after a p99 fsync latency of {ms} ms in the last minute."
+            )
+        } else {
+            format!("The disk of {name} is slow: p99 fsync latency is {ms} ms.")
+        };
+        let advice = if write_path.was_beside_snapshot {
+            what += " A snapshot was being written meanwhile.";
+            SNAPSHOT_ADVICE
+        } else {
+            "Every write waits for fsync. Measure the disk with `falconer doctor`, and put the log on \
+             a dedicated device."
+        };
+        self.add(Severity::Warning, what, advice);
+    }
+
     /// Reports a server that did not respond. `alone` is true if it is the only known server.
     /// `consequence` is a sentence on what its absence means for the ensemble.
     pub(super) fn unresponsive(
@@ -167,14 +190,7 @@ impl FindingList {
         if is_stalled(status) {
             self.stall(name, status);
         } else if has_slow_disk(status) {
-            let ms = status.recent.sync_p99_us / 1000;
-            let advice = "Every write waits for fsync. Measure the disk with `falconer doctor`, \
-                          and put the log on a dedicated device.";
-            self.add(
-                Severity::Warning,
-                format!("The disk of {name} is slow: p99 fsync latency is {ms} ms."),
-                advice,
-            );
+            self.slow_disk(name, status);
         }
         self.certificate(name, status);
         self.memory(name, status);

@@ -75,12 +75,17 @@ fn cause(
     let slow_disk = suspects
         .iter()
         .filter(has_cpu)
-        .map(|(seen, status)| (seen, status.symptoms.write_path.log_write_ms))
-        .max_by_key(|(_, ms)| *ms)
-        .filter(|(_, ms)| explains(*ms) || waits_in(WriteStage::Log));
-    if let Some((seen, ms)) = slow_disk {
+        .map(|(seen, status)| (seen, &status.symptoms.write_path))
+        .max_by_key(|(_, path)| path.log_write_ms)
+        .filter(|(_, path)| explains(path.log_write_ms) || waits_in(WriteStage::Log));
+    if let Some((seen, path)) = slow_disk {
+        let ms = path.log_write_ms;
+        let cause = format!("the disk of {} takes {ms} ms for a log write", seen.name());
+        if path.was_beside_snapshot {
+            return (cause + " while a snapshot is written", SNAPSHOT_ADVICE);
+        }
         return (
-            format!("the disk of {} takes {ms} ms for a log write", seen.name()),
+            cause,
             "Measure that disk with `falconer doctor`, and put the log on a dedicated device.",
         );
     }
@@ -117,3 +122,6 @@ fn cause(
 
 const LINK_ADVICE: &str = "Check the bandwidth, latency and packet loss between these servers. \
                            `falconer top` shows the clients that write the most bytes.";
+
+pub(super) const SNAPSHOT_ADVICE: &str = "Put the log on another device than the snapshots \
+    (`data.log_dir`), and measure the disk with `falconer doctor`.";

@@ -26,7 +26,7 @@ impl FindingList {
             return;
         }
         self.essential_voters(&voters);
-        if self.0.iter().all(Finding::is_part_of_upgrade) {
+        if self.0.iter().all(Finding::is_part_of_rolling_change) {
             self.needed_voter(&voters);
         }
     }

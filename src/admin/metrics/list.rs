@@ -11,7 +11,7 @@ use crate::windows::LatencyWindow;
 use MetricValue::{Average, Counter, Gauge, Histogram, Median, Quantiles, Summary};
 use falconer_core::feed::FeedStats;
 use falconer_core::timing::Latency;
-use falconer_core::timing::{LatencyHistogram, WriteStage};
+use falconer_core::timing::{LatencyHistogram, QueueParts, WriteStage};
 use falconer_wire::operation::Operation;
 
 /// Help text of the metrics that exist only so that ZooKeeper dashboards and alerts find them.
@@ -295,6 +295,11 @@ impl MetricList {
             Median(log.snapshots.clone()),
             "Time taken to write a snapshot, in milliseconds.",
         );
+        self.counter(
+            "falconer_snapshot_bytes_total",
+            log.snapshot_bytes,
+            "Size of the snapshots that this server has written.",
+        );
         let mut loading = LatencyHistogram::default();
         loading.record_n(stats.loaded_in_ms * 1000, u64::from(stats.loaded_in_ms > 0));
         self.add(
@@ -326,6 +331,14 @@ impl MetricList {
                 ("stage", stage.name()),
                 Histogram(times.clone()),
                 "Write latency by stage.",
+            );
+        }
+        for (part, times) in QueueParts::NAMES.into_iter().zip(&stats.totals.queue_parts) {
+            self.add_labelled(
+                "falconer_write_queue_seconds",
+                ("part", part),
+                Histogram(times.clone()),
+                "The parts of the write stage `queue`.",
             );
         }
     }
@@ -369,7 +382,7 @@ impl MetricList {
                 count,
             })
         };
-        for (name, namespace) in &stats.namespaces {
+        for (name, namespace) in stats.namespaces.traffic() {
             self.add_labelled(
                 "read_per_namespace",
                 ("key", name),
@@ -578,6 +591,11 @@ impl MetricList {
                  otherwise those of this server.",
             );
         }
+        self.gauge(
+            "falconer_peers_with_other_settings",
+            stats.symptoms.settings_differ_from.len() as u64,
+            "On a leader, the servers whose settings give a request another result.",
+        );
         self.gauge(
             "falconer_start_time_seconds",
             stats.started_unix_s,

@@ -51,8 +51,11 @@ const QUANTILES: [(f64, &str); 4] = [
 ];
 /// Upper bounds of the histogram buckets in microseconds. They are exported in seconds. An alert's
 /// threshold must be one of them, because Prometheus interpolates within a bucket.
-const BOUNDS_US: [u64; 15] = [
-    50, 100, 250, 500, 1000, 2500, 5000, 10_000, 25_000, 50_000, 100_000, 500_000, 1_000_000,
+///
+/// From 100 µs to 1 s, each is at most 1.7 times the one before, so that a doubling shows.
+const BOUNDS_US: [u64; 28] = [
+    50, 100, 150, 250, 350, 500, 700, 1000, 1500, 2500, 3500, 5000, 7000, 10_000, 15_000, 25_000,
+    35_000, 50_000, 70_000, 100_000, 150_000, 250_000, 350_000, 500_000, 700_000, 1_000_000,
     2_000_000, 10_000_000,
 ];
 
@@ -287,7 +290,7 @@ mod tests {
             ],
             ..ReplicationStats::default()
         };
-        let namespaces = [("app".to_owned(), Default::default())].into();
+        let namespaces = crate::namespaces::Namespaces::new(&["/app".into()]);
         let totals = LatencyTotals {
             operations: vec![LatencyHistogram::default(); Operation::ALL.len()],
             ..LatencyTotals::default()

@@ -92,6 +92,7 @@ pub(super) fn run(
     plan.create.splice(0..0, ancestors.missing);
     counter_gaps.extend(ancestors.counter_gaps);
     plan.plan_counters(counter_gaps, &options.counters)?;
+    plan.keeps_versions = true;
     let tally = plan.tally();
     let summary = format!("{root}: {tally}");
     let record = SubtreeSummary { path: root, tally };
@@ -165,9 +166,7 @@ fn compare(
         types: has_types,
     };
     let mut diff = SubtreeDiff::new(wanted, options);
-    let read = read_subtree(connection, root, true, parts, |live| {
-        diff.on_live_node(live)
-    });
+    let read = read_subtree(connection, root, parts, |live| diff.on_live_node(live));
     match read {
         // Only a missing root is an error of a walk.
         Err(error) if error.is(Code::NO_NODE) => {}
@@ -193,6 +192,7 @@ fn entry_of(past: &TreeView, node: NodeRef<'_>, path: String) -> SubtreeEntry {
         acl,
         owner,
         next_sequence,
+        version: node.version(),
         ..SubtreeEntry::at(path)
     }
 }

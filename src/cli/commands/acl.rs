@@ -73,7 +73,7 @@ pub struct SetAcl {
     path: String,
     /// The new ACL, such as world:anyone:r,digest:ann:HASH:cdrwa. The permissions are create,
     /// delete, read, write and admin.
-    #[arg(value_parser = acl::encoded)]
+    #[arg(value_parser = acl::typed)]
     acl: acl::EncodedAcl,
     /// Fail unless the ACL has this version.
     #[arg(

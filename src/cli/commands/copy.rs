@@ -7,9 +7,11 @@ use crate::path::{self, ServerPath};
 use crate::subtree::archive::ArchiveWriter;
 use crate::subtree::transfer::dump::{self, Completeness};
 use crate::subtree::transfer::{
-    NodeParts, Subtree, SubtreeEntry, WriteOptions, input, reports_types, warn_about_types,
+    NodeParts, Subtree, SubtreeEntry, SubtreeMoment, WriteOptions, input, reports_types,
+    warn_about_types,
 };
 use clap::Args;
+use falconer_host::escape::Escaped;
 use falconer_runtime::logging::stderr_line;
 
 /// Copy a node or subtree, also between servers.
@@ -129,7 +131,7 @@ fn read_source(
     no_acl: bool,
 ) -> Result<(), CliError> {
     let types = reports_types(from)?;
-    subtree.read(
+    let moment = subtree.read(
         from,
         root,
         recursive,
@@ -143,6 +145,15 @@ fn read_source(
         return Err(CliError::Failed(format!(
             "cannot copy ephemeral node {root}"
         )));
+    }
+    match moment {
+        SubtreeMoment::At(zxid) => stderr_line!("read {} as of zxid {zxid:#x}", Escaped(root)),
+        SubtreeMoment::Unchanged => {}
+        SubtreeMoment::Mixed => stderr_line!(
+            "{} kept changing, and this server cannot read it at one zxid: the copy mixes several \
+             moments, and may lack a node that was moved",
+            Escaped(root)
+        ),
     }
     if subtree.ephemeral_count > 0 {
         stderr_line!("skipped {} ephemeral nodes", subtree.ephemeral_count);

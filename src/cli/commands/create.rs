@@ -24,7 +24,7 @@ pub struct CreateArgs {
     #[command(flatten)]
     input: DataInput,
     /// ACL of the node, such as world:anyone:r,digest:ann:HASH:cdrwa. Default: that of --acl.
-    #[arg(value_parser = acl::encoded)]
+    #[arg(value_parser = acl::typed)]
     acl: Option<acl::EncodedAcl>,
     /// Append a ten-digit sequence number to the name.
     #[arg(short)]

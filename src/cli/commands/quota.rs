@@ -5,6 +5,7 @@ use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
 use crate::path;
 use crate::subtree::parents::create_shared_parents;
+use crate::subtree::walk::QUOTA_ROOT;
 use clap::Args;
 use falconer_runtime::logging::stderr_line;
 use falconer_tree::QuotaValues;
@@ -17,7 +18,6 @@ use std::time::Duration;
 
 /// Longest wait for a server's status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
-const QUOTA_ROOT: &str = "/zookeeper/quota";
 const LIMITS: &str = "zookeeper_limits";
 const STATS: &str = "zookeeper_stats";
 const UNLIMITED: QuotaValues = QuotaValues {
@@ -57,6 +57,12 @@ impl RunCommand for SetQuota {
         connection: &mut ClientConnection,
         out: &mut CommandOutput,
     ) -> Result<(), CliError> {
+        // The servers look for a quota from the first name of a path on.
+        if connection.full_path(&self.path) == path::ROOT {
+            return Err(CliError::Usage(
+                "no server applies a quota on /: set one on each of its children".into(),
+            ));
+        }
         let sets_hard_limit = [self.nodes_hard, self.bytes_hard]
             .into_iter()
             .flatten()

@@ -7,7 +7,6 @@ use crate::error::CliError;
 use crate::terminal::LineWidth;
 use clap::{Args, ValueEnum};
 use falconer_host::escape::Escaped;
-use falconer_runtime::logging::stderr_line;
 use serde::{Deserialize, Serialize};
 use std::io::Write;
 
@@ -48,6 +47,37 @@ struct SessionListing {
     disconnected_total: Option<usize>,
     disconnected: Vec<ListedSession>,
     silent: Vec<SilentServer>,
+}
+
+impl SessionListing {
+    fn fetch(http: &HttpClient) -> Result<SessionListing, CliError> {
+        let busiest: SessionListing = http.get_json(ROUTE)?;
+        if busiest.unlisted() == 0 {
+            return Ok(busiest);
+        }
+        let all: SessionListing = http.get_json(&format!("{ROUTE}?all=true"))?;
+        // A member that cannot send its whole list has still sent the short one.
+        if all.silent.len() > busiest.silent.len() {
+            return Ok(busiest);
+        }
+        Ok(all)
+    }
+
+    fn unlisted(&self) -> usize {
+        let total = self.total + self.disconnected_total.unwrap_or(0);
+        total.saturating_sub(self.sessions.len() + self.disconnected.len())
+    }
+
+    /// Returns the reasons why sessions may be missing.
+    fn gaps(&self) -> Vec<String> {
+        let describe =
+            |silent: &SilentServer| format!("server {}: {}", silent.server, Escaped(&silent.error));
+        let mut gaps: Vec<String> = self.silent.iter().map(describe).collect();
+        if self.unlisted() > 0 {
+            gaps.push(format!("it lacks {} less busy sessions", self.unlisted()));
+        }
+        gaps
+    }
 }
 
 #[derive(Deserialize)]
@@ -94,14 +124,12 @@ impl RunCommand for SessionsCommand {
             connection.access(),
             connection.request_timeout(),
         )?;
-        let listing: SessionListing = http.get_json(ROUTE)?;
+        let listing = SessionListing::fetch(&http)?;
         let mut sessions: Vec<&ListedSession> = listing
             .sessions
             .iter()
             .chain(&listing.disconnected)
             .collect();
-        let unlisted = (listing.total + listing.disconnected_total.unwrap_or(0))
-            .saturating_sub(sessions.len());
         match self.id {
             Some(id) => sessions.retain(|session| session_id(&session.id) == Ok(id)),
             // This command's own session is of no interest, except in the shell.
@@ -118,19 +146,12 @@ impl RunCommand for SessionsCommand {
         if !sessions.is_empty() || self.id.is_none() {
             print(&sessions, out)?;
         }
-        if unlisted > 0 && (sessions.is_empty() || self.id.is_none()) {
-            stderr_line!("{unlisted} less busy sessions are not listed");
-        }
-        let silent: Vec<String> = listing
-            .silent
-            .iter()
-            .map(|silent| format!("server {}: {}", silent.server, Escaped(&silent.error)))
-            .collect();
+        let gaps = listing.gaps();
         match self.id {
             Some(_) if !sessions.is_empty() => Ok(()),
-            _ if !silent.is_empty() => Err(CliError::Failed(format!(
+            _ if !gaps.is_empty() => Err(CliError::Failed(format!(
                 "the list is incomplete: {}",
-                silent.join("; ")
+                gaps.join("; ")
             ))),
             Some(id) => Err(CliError::Failed(format!("session {id:#x} is not listed"))),
             None => Ok(()),

@@ -22,6 +22,8 @@ pub(super) type CallId = u64;
 
 pub(super) enum ReaderMessage {
     Reply(CallId, OwnedReply),
+    /// A reply of this size was beyond the limit of its call.
+    Discarded(CallId, usize),
     /// The connection was lost before this call was complete.
     Failed(CallId, CliError),
     Event(SessionEvent),
@@ -42,6 +44,9 @@ pub(super) struct DriverState {
     stream: Option<ClientStream<TcpStream>>,
     closing: bool,
     pub received_bytes: u64,
+    /// A call, and how many more bytes of its replies are kept. The reader thread applies this,
+    /// because it may run ahead of the caller.
+    pub reply_limit: Option<(CallId, usize)>,
     /// True once the server has ended the session or the session timeout has passed.
     pub expired: bool,
     pub listener: Option<EventCallback>,
@@ -108,6 +113,7 @@ impl SessionDriver {
             stream: Some(stream),
             closing: false,
             received_bytes: 0,
+            reply_limit: None,
             expired: false,
             listener: None,
         });
@@ -250,18 +256,24 @@ impl SessionDriver {
 
     fn on_bytes(&self, state: &mut DriverState, bytes: &[u8]) -> Result<(), CliError> {
         let DriverState {
-            session, listener, ..
+            session,
+            listener,
+            reply_limit,
+            ..
         } = state;
         Ok(session.receive(bytes, |_, incoming| match incoming {
             Incoming::Reply(ClientReply { to, err, body, .. }, call) => {
-                let _ = self.messages.send(ReaderMessage::Reply(
-                    call,
-                    OwnedReply {
-                        to,
-                        err,
-                        body: body.to_vec(),
-                    },
-                ));
+                let limit = reply_limit.as_mut().filter(|(limited, _)| *limited == call);
+                let message = if let Some((_, 0)) = limit {
+                    ReaderMessage::Discarded(call, body.len())
+                } else {
+                    if let Some((_, bytes_left)) = limit {
+                        *bytes_left = bytes_left.saturating_sub(body.len());
+                    }
+                    let body = body.to_vec();
+                    ReaderMessage::Reply(call, OwnedReply { to, err, body })
+                };
+                let _ = self.messages.send(message);
             }
             Incoming::Watch { event, .. } => self.notify(
                 listener,

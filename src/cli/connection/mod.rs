@@ -88,14 +88,15 @@ impl OwnedReply {
         };
         // Operations before the failing one report 0; those after it report RuntimeInconsistency.
         let is_cause = |code: Code| !matches!(code, Code::OK | Code::RUNTIME_INCONSISTENCY);
-        Ok(results.iter().enumerate().find_map(|(at, result)| {
-            result
-                .result
-                .as_ref()
-                .err()
-                .filter(|code| is_cause(**code))
-                .map(|code| (at, *code))
-        }))
+        let codes = results.iter().enumerate();
+        let mut errors =
+            codes.filter_map(|(at, result)| Some((at, *result.result.as_ref().err()?)));
+        // A multi without a cause has failed too.
+        let unexplained = errors
+            .clone()
+            .next()
+            .map(|(at, _)| (at, Code::RUNTIME_INCONSISTENCY));
+        Ok(errors.find(|(_, code)| is_cause(*code)).or(unexplained))
     }
 
     /// Converts an error code into an error that names `path`.
@@ -265,19 +266,19 @@ impl ClientConnection {
         &mut self,
         ops: &[Request<'_>],
     ) -> Result<Option<(usize, Code)>, CliError> {
-        const REJECTED: Option<(usize, Code)> = Some((0, Code::BAD_ARGUMENTS));
+        let may_be_too_large = |failure| matches!(failure, Some((_, Code::BAD_ARGUMENTS)));
         let encoded = MultiOps::encode_ops(ops);
         let failure = self.multi(&encoded)?;
-        // Falconer blames the first operation of an oversized multi. A leading check that always
-        // fails shows whether that was the cause.
-        if failure == REJECTED && encoded.len() > FRAME_BYTES_MIN {
+        // Falconer checks the sizes before any operation. So a leading check that always fails shows
+        // whether they were the cause.
+        if may_be_too_large(failure) && encoded.len() > FRAME_BYTES_MIN {
             let check = Request::Check {
                 path: "/".into(),
                 version: i32::MIN,
             };
             let probe: Vec<Request<'_>> =
                 std::iter::once(check).chain(ops.iter().cloned()).collect();
-            if self.multi(&MultiOps::encode_ops(&probe))? == REJECTED {
+            if may_be_too_large(self.multi(&MultiOps::encode_ops(&probe))?) {
                 return Err(CliError::TooLarge {
                     what: "the transaction".into(),
                     bytes: encoded.len(),
@@ -333,8 +334,22 @@ impl ClientConnection {
                 what: name(self, at),
                 bytes: sizes[at],
             }),
-            (received, _) => received.map(|()| replies),
+            (received, _) => received.map(|_| replies),
         }
+    }
+
+    /// Pipelines small requests, and keeps their replies only until these have `bytes_max`. Returns
+    /// them, and the sizes of the others.
+    pub(crate) fn call_within(
+        &mut self,
+        requests: &[Request<'_>],
+        bytes_max: usize,
+    ) -> Result<(Vec<OwnedReply>, Vec<usize>), CliError> {
+        self.driver.state().reply_limit = Some((self.last_call + 1, bytes_max));
+        self.send(requests)?;
+        let mut replies = Vec::new();
+        let discarded = self.receive(&mut replies, requests.len(), self.driver.request_timeout)?;
+        Ok((replies, discarded))
     }
 
     /// Starts a call, and returns the size of each request.
@@ -361,14 +376,15 @@ impl ClientConnection {
     }
 
     /// Collects `count` replies to the last call. `timeout` applies to each, and starts again while
-    /// a long one is arriving.
+    /// a long one is arriving. Returns the sizes of the discarded ones.
     fn receive(
         &mut self,
         replies: &mut Vec<OwnedReply>,
         count: usize,
         timeout: Duration,
-    ) -> Result<(), CliError> {
-        while replies.len() < count {
+    ) -> Result<Vec<usize>, CliError> {
+        let mut discarded = Vec::new();
+        while replies.len() + discarded.len() < count {
             let received_before = self.driver.state().received_bytes;
             let Ok(message) = self.incoming.recv_timeout(timeout) else {
                 if self.driver.state().received_bytes < received_before + PROGRESS_BYTES {
@@ -378,12 +394,17 @@ impl ClientConnection {
             };
             match message {
                 ReaderMessage::Reply(call, reply) if call == self.last_call => replies.push(reply),
+                ReaderMessage::Discarded(call, bytes) if call == self.last_call => {
+                    discarded.push(bytes)
+                }
                 ReaderMessage::Failed(call, error) if call == self.last_call => return Err(error),
-                ReaderMessage::Reply(..) | ReaderMessage::Failed(..) => {}
+                ReaderMessage::Reply(..)
+                | ReaderMessage::Discarded(..)
+                | ReaderMessage::Failed(..) => {}
                 ReaderMessage::Event(event) => self.events.push_back(event),
             }
         }
-        Ok(())
+        Ok(discarded)
     }
 
     /// Returns true if the server closed the connection after its last reply.
@@ -411,7 +432,11 @@ impl ClientConnection {
             });
             match self.incoming.recv_timeout(wait) {
                 Ok(ReaderMessage::Event(event)) => return Some(event),
-                Ok(ReaderMessage::Reply(..) | ReaderMessage::Failed(..)) => {}
+                Ok(
+                    ReaderMessage::Reply(..)
+                    | ReaderMessage::Discarded(..)
+                    | ReaderMessage::Failed(..),
+                ) => {}
                 Err(_) => return None,
             }
         }

@@ -105,6 +105,17 @@ impl MirrorLedger {
         matches!(self.nodes.get(path), Some(TargetNodeState::Equal { source, target }) if (*source, *target) == now)
     }
 
+    /// Whether the source's node may have another ACL than when it was copied.
+    pub(super) fn may_have_new_acl(&self, path: &str, source: &Stat) -> bool {
+        if NodeOwner::of(source.ephemeral_owner).is_session() {
+            return false;
+        }
+        match self.nodes.get(path) {
+            Some(TargetNodeState::Equal { source: known, .. }) => known.aversion != source.aversion,
+            _ => source.aversion != 0,
+        }
+    }
+
     /// Fails unless the mirror may replace the target's node.
     fn check(&self, path: &str, target: &Stat) -> Result<(), MirrorConflict> {
         let is_ours = match self.nodes.get(path) {

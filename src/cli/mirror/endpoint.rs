@@ -137,6 +137,12 @@ impl MirrorEndpoint {
         stats(&mut self.connection, &full_paths, self.reads_types)
     }
 
+    /// Returns a walk of the subtree that skips the relative paths in `without`.
+    pub(super) fn walk(&self, without: &[String]) -> SubtreeWalk {
+        let full_path = |path: &String| self.connection.full_path(&join(&self.top, path));
+        SubtreeWalk::from(&self.top).without(without.iter().map(full_path).collect())
+    }
+
     /// Lists the subtree in walk order. If `may_be_missing` is true, a missing root yields an empty
     /// listing instead of an error.
     pub(super) fn list(
@@ -144,13 +150,7 @@ impl MirrorEndpoint {
         without: &[String],
         may_be_missing: bool,
     ) -> impl Iterator<Item = Result<ListedNode, CliError>> {
-        let without = without
-            .iter()
-            .map(|path| self.connection.full_path(&join(&self.top, path)))
-            .collect();
-        let mut walk = SubtreeWalk::from(&self.top)
-            .without(without)
-            .with_types(self.reads_types);
+        let mut walk = self.walk(without).with_types(self.reads_types);
         std::iter::from_fn(move || {
             loop {
                 return match walk.next(&mut self.connection) {

@@ -8,21 +8,20 @@
 //! A pass fails if the server no longer has the history of the earlier ones.
 
 use super::endpoint::{MirrorEndpoint, MirrorRateLimiter};
-use super::keeper::{KEEPER, check_path, is_keeper, retain_application_nodes};
+use super::keeper::{check_path, is_keeper, own_subtrees};
 use super::wrapped_counters::{self, Answer, CountingNode, GivenCounter, HighestNumbers};
 use crate::connection::WINDOW;
 use crate::error::CliError;
-use crate::path::{ROOT, child, join};
+use crate::path::{ROOT, join};
 use crate::subtree::continuity::{Continuity, NodeStamp};
 use crate::subtree::transfer::sequence::{counter, parent, suffix};
 use crate::subtree::transfer::{NodeParts, READ_AT_ONCE, read_nodes, stats};
-use crate::subtree::walk::SYSTEM;
+use crate::subtree::walk::{SYSTEM, SubtreeWalk, WalkedNode};
 use falconer_runtime::logging::stderr_line;
 use falconer_tree::owner::NodeOwner;
 use falconer_tree::path::CONFIG;
 use falconer_wire::code::Code;
 use falconer_wire::record::{Acl, Stat};
-use falconer_wire::request::Request;
 use falconer_zookeeper::{ZkAclId, ZkNode, ZkPersistedStat, ZkTree};
 use std::collections::{BTreeMap, HashMap};
 
@@ -88,80 +87,45 @@ impl ExactCopy {
     ) -> Result<Pass, CliError> {
         server.reconnect()?;
         self.pass += 1;
-        let roots = roots(&server.top);
+        let mut excluded = own_subtrees(&mut server.connection)?;
+        excluded.push(CONFIG.into());
         let mut pass = Pass::default();
-        let mut waiting = roots.clone();
         let mut listed = 0;
         let mut continuity = Continuity::default();
         for node in self.nodes.values() {
             continuity.on_earlier_node(NodeStamp::of(&node.stat));
         }
-        while !waiting.is_empty() {
-            let paths = waiting.split_off(waiting.len().saturating_sub(WINDOW));
-            paths.iter().try_for_each(|path| check_path(path))?;
-            limiter.spend(paths.len())?;
-            progress(listed)?;
-            listed += paths.len();
-            let requests: Vec<_> = paths
-                .iter()
-                .map(|path| Request::GetChildren2 {
-                    path: path.as_str().into(),
-                    watch: false,
-                })
-                .collect();
-            let listings = server.connection.call_all(&requests)?;
-            let mut changed = Vec::new();
-            let mut stats = Vec::new();
-            for (path, listing) in paths.into_iter().zip(listings) {
-                if listing.reply().err == Code::NO_NODE {
-                    if !roots.contains(&path) {
-                        pass.note_change(&path);
-                    }
-                    continue;
-                }
-                let listing = listing.checked(&path)?;
-                let (names, stat) = listing.reply().children_and_stat()?;
-                let mut names: Vec<String> = names.into_iter().map(Into::into).collect();
-                match path.as_str() {
-                    // No client has created it, so it is Keeper's own.
-                    KEEPER if stat.czxid == 0 => continue,
-                    KEEPER => retain_application_nodes(&mut names),
-                    _ => {}
-                }
-                waiting.extend(
-                    names
-                        .iter()
-                        .map(|name| child(&path, name))
-                        .filter(|child| child != CONFIG),
-                );
-                let known = self.nodes.get_mut(path.as_str());
-                match &known {
-                    Some(node) => {
-                        continuity.compare(&path, NodeStamp::of(&node.stat), NodeStamp::of(&stat))
-                    }
-                    None => self.highest_numbers.note(&path),
-                }
-                match (NodeOwner::of(stat.ephemeral_owner), known) {
-                    (NodeOwner::Session(_), _) => pass
-                        .ephemerals
-                        .extend((pass.ephemerals.len() < WINDOW).then_some(path)),
-                    (_, Some(node)) if node.stat == stat && !is_quota_usage(&path) => {
-                        node.pass = self.pass
-                    }
-                    (_, known) => {
-                        if known.is_none_or(|node| node.stat != stat) {
-                            pass.note_change(&path);
-                        }
-                        changed.push(path);
-                        stats.push(stat);
+        for root in roots(&server.top)
+            .iter()
+            .filter(|root| !excluded.contains(root))
+        {
+            let mut walk = SubtreeWalk::from(root).without(excluded.clone());
+            loop {
+                progress(listed)?;
+                let nodes = match walk.next_nodes(&mut server.connection, WINDOW) {
+                    // Only a missing root is an error of a walk.
+                    Err(error) if error.is(Code::NO_NODE) => break,
+                    Ok(nodes) if nodes.is_empty() => break,
+                    nodes => nodes?,
+                };
+                limiter.spend(nodes.len())?;
+                listed += nodes.len();
+
+                let mut changed = Vec::new();
+                let mut stats = Vec::new();
+                for node in nodes {
+                    check_path(&node.path)?;
+                    if self.needs_reading(&node, &mut pass, &mut continuity) {
+                        changed.push(node.path);
+                        stats.push(node.stat);
                     }
                 }
+                continuity.check().map_err(|why| lost_data(server, &why))?;
+                changed
+                    .chunks(READ_AT_ONCE)
+                    .zip(stats.chunks(READ_AT_ONCE))
+                    .try_for_each(|(paths, stats)| self.read(server, paths, stats))?;
             }
-            continuity.check().map_err(|why| lost_data(server, &why))?;
-            changed
-                .chunks(READ_AT_ONCE)
-                .zip(stats.chunks(READ_AT_ONCE))
-                .try_for_each(|(paths, stats)| self.read(server, paths, stats))?;
         }
         continuity.finish().map_err(|why| lost_data(server, &why))?;
         for (path, _) in self.nodes.extract_if(|_, node| node.pass != self.pass) {
@@ -169,6 +133,37 @@ impl ExactCopy {
         }
         self.has_ephemerals = !pass.ephemerals.is_empty();
         Ok(pass)
+    }
+
+    /// Compares a listed node with its copy.
+    fn needs_reading(
+        &mut self,
+        WalkedNode { path, stat, .. }: &WalkedNode,
+        pass: &mut Pass,
+        continuity: &mut Continuity,
+    ) -> bool {
+        let known = self.nodes.get_mut(path.as_str());
+        match &known {
+            Some(node) => continuity.compare(path, NodeStamp::of(&node.stat), NodeStamp::of(stat)),
+            None => self.highest_numbers.note(path),
+        }
+        if NodeOwner::of(stat.ephemeral_owner).is_session() {
+            if pass.ephemerals.len() < WINDOW {
+                pass.ephemerals.push(path.clone());
+            }
+            return false;
+        }
+        match known.filter(|node| node.stat == *stat) {
+            Some(_) if is_quota_usage(path) => true,
+            Some(node) => {
+                node.pass = self.pass;
+                false
+            }
+            None => {
+                pass.note_change(path);
+                true
+            }
+        }
     }
 
     fn read(
@@ -438,6 +433,7 @@ fn is_quota_usage(path: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::path::child;
 
     /// Returns the counter of a Keeper's `/log`, whose only child has `name`.
     fn counter_of_log(cversion: i32, name: &str, has_quotas: bool) -> i32 {

@@ -3,6 +3,7 @@
 use super::endpoint::MirrorEndpoint;
 use crate::connection::ClientConnection;
 use crate::error::CliError;
+use crate::path::child;
 use crate::subtree::transfer::stats;
 use crate::subtree::walk::SYSTEM;
 use falconer_core::keeper::WriteRules;
@@ -17,11 +18,22 @@ pub(super) const KEEPER: &str = "/keeper";
 const MARKS: [&str; 2] = ["api_version", "feature_flags"];
 const SETTINGS: [&str; 3] = ["availability_zone", "config", "max_request_size"];
 
-/// Removes the names that describe a server from the children of [`KEEPER`].
-pub(super) fn retain_application_nodes(names: &mut Vec<String>) {
-    if names.iter().any(|name| MARKS.contains(&&**name)) {
-        names.retain(|name| !MARKS.contains(&&**name) && !SETTINGS.contains(&&**name));
+/// Returns the subtrees in which a server describes itself. They may not exist.
+pub(super) fn own_subtrees(server: &mut ClientConnection) -> Result<Vec<String>, CliError> {
+    if has_built_in_node(server)? {
+        return Ok(vec![KEEPER.into()]);
     }
+    if !has_system_nodes(server)? {
+        return Ok(Vec::new());
+    }
+    let names = MARKS.iter().chain(&SETTINGS);
+    Ok(names.map(|name| child(KEEPER, name)).collect())
+}
+
+/// Returns true if the server has a [`KEEPER`] that no client has created.
+pub(super) fn has_built_in_node(server: &mut ClientConnection) -> Result<bool, CliError> {
+    let stat = stats(server, &[KEEPER.into()], false)?[0];
+    Ok(stat.is_some_and(|stat| stat.czxid == 0))
 }
 
 /// Returns true if [`KEEPER`] describes the server, and is not an application's node of that name.
@@ -67,17 +79,5 @@ pub(super) fn check_path(path: &str) -> Result<(), CliError> {
     Err(CliError::Failed(format!(
         "the path {path:?} {fault}, so clients could not use it on Falconer. Remove it from the \
          source, for example by creating the replica again under another name"
-    )))
-}
-
-/// Fails if `path` is at or below the node that every replicated table of ClickHouse has.
-pub(super) fn check_not_clickhouse(path: &str) -> Result<(), CliError> {
-    if !path.split('/').any(|name| name == "block_numbers") {
-        return Ok(());
-    }
-    Err(CliError::Failed(format!(
-        "the source looks like ClickHouse's tree, because it has {path}. A mirror resets the \
-         versions and times that replicated tables depend on: use `falconer mirror SERVER/ \
-         --to-backup FILE` and `falconer restore` instead. To mirror it anyway, use --reset-versions"
     )))
 }

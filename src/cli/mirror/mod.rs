@@ -4,6 +4,7 @@
 //! source ── watch events, listings ──> compare: differences and conflicts ──> target
 //! ```
 
+mod acl_poll;
 mod compare;
 mod counters;
 mod endpoint;

@@ -2,6 +2,7 @@
 //! reports them. `compare` decides what to do with each node. Never writes to the source.
 
 use super::Mirror;
+use super::acl_poll::AclPoll;
 use super::compare::{
     ListedNode, ListingDiff, MirrorConflict, MirrorLedger, MirroredNode, side_by_side,
 };
@@ -13,6 +14,7 @@ use super::report::{MirrorReport, MirrorState};
 use crate::error::CliError;
 use crate::path::{self, ROOT, below, join};
 use crate::storage::private_files::is_ignored;
+use crate::subtree::clickhouse::check_not_clickhouse;
 use crate::subtree::continuity::NodeStamp;
 use crate::subtree::parents::{AnonymousWriter, NewParents};
 use crate::subtree::transfer::acl_changes::AclReport;
@@ -71,6 +73,7 @@ pub(super) struct MirrorTask<'a> {
     changed_parents: BTreeSet<String>,
     counters_at: Instant,
     compare_at: Instant,
+    acl_poll: AclPoll,
     rejections: usize,
     /// The root of the source, as of the last connection.
     source_root: Option<SeenNode>,
@@ -142,6 +145,7 @@ impl<'a> MirrorTask<'a> {
             changed_parents: BTreeSet::new(),
             counters_at: now,
             compare_at: now,
+            acl_poll: AclPoll::new(),
             rejections: 0,
             source_root: None,
             may_change_source: arguments.overwrite,
@@ -263,7 +267,7 @@ impl<'a> MirrorTask<'a> {
         let top = self.source.server_path();
         for node in self.source.list(&self.excluded, true) {
             let (path, _) = node?;
-            keeper::check_not_clickhouse(&join(&top, &path))?;
+            check_not_clickhouse(&join(&top, &path))?;
             self.limiter.spend(1)?;
         }
         Ok(())
@@ -376,6 +380,7 @@ impl<'a> MirrorTask<'a> {
         loop {
             self.collect_events(Instant::now() + POLL_INTERVAL)?;
             self.limiter.check()?;
+            self.poll_acls()?;
             self.catch_up()?;
             self.report.print_progress(MirrorState::Following)?;
             if Instant::now() >= self.compare_at {
@@ -383,6 +388,29 @@ impl<'a> MirrorTask<'a> {
             }
             self.follow_counters()?;
         }
+    }
+
+    fn poll_acls(&mut self) -> Result<(), CliError> {
+        // Without watches, the comparisons are frequent anyway.
+        if self.arguments.no_acl || !self.source.has_recursive_watches {
+            return Ok(());
+        }
+        let listed = match self.acl_poll.list_some(&mut self.source, &self.excluded) {
+            Err(error) if is_interruption(&error) => return Err(error),
+            // A comparison decides what a missing or unreadable node means.
+            Err(_) => {
+                self.compare_at = Instant::now();
+                return Ok(());
+            }
+            Ok(listed) => listed,
+        };
+        self.limiter.spend(listed.len())?;
+        let changed = listed
+            .into_iter()
+            .filter(|(path, stat)| self.ledger.may_have_new_acl(path, stat));
+        let paths = changed.map(|(path, _)| path).collect();
+        self.note_changed(paths);
+        Ok(())
     }
 
     /// Collects watch events from both sides. Only this mirror is expected to write to the target.
@@ -531,7 +559,7 @@ impl<'a> MirrorTask<'a> {
                 )));
             }
             if source.is_some() && refuses_clickhouse(arguments) {
-                keeper::check_not_clickhouse(&join(&source_top, &path))?;
+                check_not_clickhouse(&join(&source_top, &path))?;
             }
             limiter.spend(1)?;
             let is_root = is_root && path == ROOT;
@@ -581,7 +609,7 @@ impl<'a> MirrorTask<'a> {
             }
             // ClickHouse may create its first replicated table while the mirror runs.
             if source.is_some() && refuses_clickhouse(self.arguments) {
-                keeper::check_not_clickhouse(&join(&self.source.server_path(), path))?;
+                check_not_clickhouse(&join(&self.source.server_path(), path))?;
             }
             match self.ledger.plan(
                 path,

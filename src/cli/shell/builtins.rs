@@ -5,13 +5,14 @@ use super::{ShellFlow, ShellState, has_password};
 use crate::error::CliError;
 use crate::path;
 use clap::{Subcommand, ValueEnum};
+use falconer_client::address::split_chroot;
 use falconer_wire::request::Request;
 use std::io::Write;
 use std::sync::atomic::Ordering;
 
 #[derive(Subcommand, Debug)]
 pub(super) enum ShellBuiltin {
-    /// Close the session and connect to another server.
+    /// Close the session and connect again. Other servers do not get the credentials of `addauth`.
     Connect {
         /// HOST:PORT,... Default: the current servers.
         server: Option<String>,
@@ -84,7 +85,12 @@ impl ShellState {
             ShellBuiltin::Connect { server } => {
                 self.close();
                 self.is_closed = false;
-                self.access.server = server.unwrap_or_else(|| self.access.server.clone());
+                let server = server.unwrap_or_else(|| self.access.server.clone());
+                // The passwords of `addauth` are meant for the servers that got them.
+                if self.is_zkcli || split_chroot(&server).0 != split_chroot(&self.access.server).0 {
+                    self.access = self.given_access.clone();
+                }
+                self.access.server = server;
                 self.connect()?;
             }
             ShellBuiltin::Close => self.close(),

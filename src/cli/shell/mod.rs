@@ -92,8 +92,11 @@ type ShellConnection = Rc<RefCell<Option<ClientConnection>>>;
 type ShellPrinter = Arc<Mutex<dyn FnMut(String) + Send>>;
 
 struct ShellState {
+    /// The settings of the command line, and the same with the effects of `connect` and `addauth`.
+    given_access: ClientSettings,
     access: ClientSettings,
     timeout_s: u32,
+    is_interactive: bool,
     open: ShellConnection,
     out: CommandOutput,
     printer: ShellPrinter,
@@ -119,8 +122,11 @@ pub(crate) fn run(shell: &Shell) -> u8 {
             return error.exit() as u8;
         }
     };
+    let is_interactive = shell.command.is_empty() && io::stdin().is_terminal();
     let mut running = ShellState {
+        given_access: access.clone(),
         access,
+        is_interactive,
         timeout_s: shell.connect.timeout_s(),
         open: ShellConnection::default(),
         out: CommandOutput::new(false, true),
@@ -130,7 +136,6 @@ pub(crate) fn run(shell: &Shell) -> u8 {
         is_zkcli: shell.zkcli,
         is_closed: false,
     };
-    let is_interactive = shell.command.is_empty() && io::stdin().is_terminal();
     running.out.zkcli = shell.zkcli && !is_interactive;
     let done = if is_interactive {
         let done = running.run_interactive();
@@ -299,12 +304,8 @@ impl ShellState {
         if self.is_zkcli && self.is_closed {
             return Err(CliError::Failed("Not connected; use `connect`".into()));
         }
-        if self
-            .open
-            .borrow()
-            .as_ref()
-            .is_some_and(|connection| !connection.is_over())
-        {
+        self.check_script_session()?;
+        if self.open.borrow().is_some() && !self.has_expired() {
             return Ok(());
         }
         let connection = ClientConnection::open(&self.access, self.timeout_s)?;
@@ -313,7 +314,22 @@ impl ShellState {
         Ok(())
     }
 
+    fn has_expired(&self) -> bool {
+        let open = self.open.borrow();
+        open.as_ref().is_some_and(ClientConnection::is_over)
+    }
+
+    /// Fails once the session of a script has expired. Its later commands may rely on an ephemeral
+    /// node, whose name can now belong to another client.
+    fn check_script_session(&self) -> Result<(), CliError> {
+        if self.has_expired() && !self.is_interactive {
+            return Err(CliError::Expired);
+        }
+        Ok(())
+    }
+
     fn listen(&self) {
+        let is_interactive = self.is_interactive;
         let printer = self.printer.clone();
         let print_watches = self.print_watches.clone();
         if let Some(connection) = self.open.borrow().as_ref() {
@@ -327,6 +343,7 @@ impl ShellState {
                     SessionEvent::Resumed => {
                         "Reconnected with the same session; its watches were lost.".into()
                     }
+                    SessionEvent::Expired if !is_interactive => return,
                     SessionEvent::Expired => "The session expired and its ephemeral nodes were \
                         deleted; the next command opens a new session."
                         .into(),

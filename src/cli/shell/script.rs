@@ -17,7 +17,13 @@ impl ShellState {
             line_number: 0,
         };
         let mut code = SUCCESS;
-        while let Some(line) = script.next_command()? {
+        loop {
+            let line = script.next_command()?;
+            // zkCli goes on, and each command fails until `connect`.
+            if !self.is_zkcli {
+                self.check_script_session()?;
+            }
+            let Some(line) = line else { break };
             match self.execute(&line) {
                 Ok(ShellFlow::Quit) => break,
                 Ok(ShellFlow::Continue) => code = SUCCESS,

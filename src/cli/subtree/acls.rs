@@ -46,6 +46,10 @@ pub(crate) fn names_caller(acl: &AclList<'_>) -> bool {
     acl.iter().any(|entry| entry.scheme == "auth")
 }
 
+pub(super) fn grants_anyone(acl: &AclList<'_>, permission: i32) -> bool {
+    acl.iter().any(|entry| entry.perms & permission as u32 != 0)
+}
+
 pub(super) fn grants_everyone(acl: &AclList<'_>, permissions: i32) -> bool {
     Grants::of(acl).to(EVERYONE) & permissions as u32 == permissions as u32
 }

@@ -14,7 +14,7 @@ pub(crate) struct DefaultAcl {
         value_name = "ACL",
         env = "FALCONER_ACL",
         hide_env_values = true,
-        value_parser = acl_text::encoded
+        value_parser = acl_text::typed
     )]
     default_acl: Option<EncodedAcl>,
 }

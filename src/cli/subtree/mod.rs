@@ -3,6 +3,7 @@
 
 pub(crate) mod acls;
 pub(crate) mod archive;
+pub(crate) mod clickhouse;
 pub(crate) mod continuity;
 pub(crate) mod default_acl;
 mod identity;

@@ -34,7 +34,7 @@ pub(crate) struct ParentAcl {
         value_name = "ACL",
         env = "FALCONER_ACL",
         hide_env_values = true,
-        value_parser = acl_text::encoded
+        value_parser = acl_text::typed
     )]
     acl: Option<EncodedAcl>,
 }
@@ -86,11 +86,31 @@ impl NewParents {
             ),
             (None, None) => (EncodedAcl::of(&OPEN_ACL), false),
         };
-        Ok(NewParents {
+        let parents = NewParents {
             paths: missing_parents(connection, full_path)?,
             acl,
             admits_caller,
-        })
+        };
+        parents.check_administrable(connection)?;
+        Ok(parents)
+    }
+
+    /// Fails if nobody could ever change an ACL that the user has not chosen. A default server has
+    /// no super user.
+    fn check_administrable(&self, connection: &mut ClientConnection) -> Result<(), CliError> {
+        let Some(outermost) = self.paths.first().filter(|_| self.admits_caller) else {
+            return Ok(());
+        };
+        if acls::grants_anyone(&self.acl.list(), perm::ADMIN) {
+            return Ok(());
+        }
+        if !identity::is_temporary(connection) && identity::has_identity(connection, outermost)? {
+            return Ok(());
+        }
+        Err(CliError::Usage(format!(
+            "the missing parent {outermost} would get an ACL that nobody can change: choose its ACL \
+             with --acl, or authenticate. Nothing was changed"
+        )))
     }
 
     pub(crate) fn paths(&self) -> &[String] {

@@ -3,6 +3,8 @@
 //! One round trip lists the next [`WINDOW`] known nodes in walk order, whatever their parents. A
 //! node is known as soon as the listing of its parent has arrived. So the window is full in any
 //! tree that is wide enough, and the walk holds at most one window of listings for each level.
+//! It keeps only as many listings of a window as fit in [`WINDOW_BYTES_MAX`], and fetches the
+//! others again when it has room for them.
 //!
 //! The walk does not read node data; use [`data_of`] to fetch it in batches.
 
@@ -22,6 +24,11 @@ use std::collections::{HashMap, VecDeque};
 
 /// Root of the server's reserved subtree.
 pub(crate) const SYSTEM: &str = "/zookeeper";
+/// The node below which all quotas are stored.
+pub(crate) const QUOTA_ROOT: &str = "/zookeeper/quota";
+
+/// A window takes no further listing once it has this size.
+const WINDOW_BYTES_MAX: usize = 2 << 20;
 
 /// Compares two paths by the order in which a walk visits them.
 pub(crate) fn walk_order(one: &str, other: &str) -> Ordering {
@@ -60,6 +67,12 @@ enum ListedNode {
     Unreadable(String),
 }
 
+/// The replies about one node.
+struct Listing {
+    typed: Option<OwnedReply>,
+    children: OwnedReply,
+}
+
 type SiblingsId = u64;
 
 /// The children of one node that have not been visited. The listed ones come first in walk order.
@@ -80,6 +93,8 @@ pub(crate) struct SubtreeWalk {
     next_siblings_id: SiblingsId,
     /// The siblings that have unlisted nodes. The last entry has the first of them in walk order.
     to_list: Vec<SiblingsId>,
+    /// The sizes of the listings that did not fit in their window, by path.
+    discarded_bytes: HashMap<String, usize>,
     depth_max: usize,
     /// Subtrees to skip, as paths that include the chroot.
     without: Vec<String>,
@@ -96,6 +111,7 @@ impl SubtreeWalk {
             siblings: HashMap::new(),
             next_siblings_id: 0,
             to_list: Vec::new(),
+            discarded_bytes: HashMap::new(),
             depth_max: usize::MAX,
             without: Vec::new(),
             unreadable: 0,
@@ -233,29 +249,44 @@ impl SubtreeWalk {
         connection: &mut ClientConnection,
         path: String,
     ) -> Result<Option<ListedNode>, CliError> {
+        let listings = self.fetch(connection, std::slice::from_ref(&path))?;
         let root = KnownNode {
             path,
             depth: 0,
             last: true,
         };
-        Ok(self.list(connection, vec![root])?.pop())
+        Ok(self.queue(connection, vec![root], listings)?.pop())
     }
 
-    /// Lists the first [`WINDOW`] unlisted nodes.
+    /// Returns the paths of the first unlisted nodes, as far as they are known to fit in a window.
+    fn next_window(&self) -> Vec<String> {
+        let groups = self.to_list.iter().rev().map(|id| &self.siblings[id]);
+        let unlisted = groups.flat_map(|group| {
+            let names = group.unlisted.iter();
+            names.map(|name| path::child(&group.parent, name))
+        });
+        let mut bytes = 0;
+        let has_room = |path: &String| {
+            let had_room = bytes < WINDOW_BYTES_MAX;
+            bytes += self.discarded_bytes.get(path).unwrap_or(&0);
+            had_room
+        };
+        unlisted.take(WINDOW).take_while(has_room).collect()
+    }
+
+    /// Lists the first unlisted nodes.
     fn list_window(&mut self, connection: &mut ClientConnection) -> Result<(), CliError> {
+        let paths = self.next_window();
+        let listings = self.fetch(connection, &paths)?;
         let mut nodes = Vec::new();
         let mut owners = Vec::new();
-        while nodes.len() < WINDOW
-            && let Some(&id) = self.to_list.last()
-        {
+        for path in paths.into_iter().take(listings.len()) {
+            let id = *self.to_list.last().expect("the window has unlisted nodes");
             let siblings = self.siblings(id);
-            let name = siblings
-                .unlisted
-                .pop_front()
-                .expect("`to_list` has no empty entry");
+            siblings.unlisted.pop_front();
             let last = siblings.unlisted.is_empty();
             nodes.push(KnownNode {
-                path: path::child(&siblings.parent, &name),
+                path,
                 depth: siblings.depth,
                 last,
             });
@@ -264,36 +295,69 @@ impl SubtreeWalk {
                 self.to_list.pop();
             }
         }
-        for (id, node) in owners.into_iter().zip(self.list(connection, nodes)?) {
+        for (id, node) in owners
+            .into_iter()
+            .zip(self.queue(connection, nodes, listings)?)
+        {
             self.siblings(id).listed.push_back(node);
         }
         Ok(())
     }
 
-    /// Lists `nodes` in one round trip, and queues their children. They must be the first unlisted
-    /// nodes in walk order.
-    fn list(
+    /// Lists `paths` in one round trip, and returns the first listings that fit in a window.
+    fn fetch(
         &mut self,
         connection: &mut ClientConnection,
-        nodes: Vec<KnownNode>,
-    ) -> Result<Vec<ListedNode>, CliError> {
+        paths: &[String],
+    ) -> Result<Vec<Listing>, CliError> {
         let mut requests = Vec::new();
-        for node in &nodes {
-            let path = connection.full_path(&node.path);
+        for path in paths {
+            let path = connection.full_path(path);
             requests.extend(self.with_types.then(|| typed_stat(path.clone())));
             requests.push(Request::GetChildren2 {
                 path: path.into(),
                 watch: false,
             });
         }
-        let mut replies = connection.call_all(&requests)?.into_iter();
-        let mut next_reply = || replies.next().expect("one reply per request");
 
+        let (replies, discarded) = connection.call_within(&requests, WINDOW_BYTES_MAX)?;
+        let mut replies = replies.into_iter();
+        let next_listing = || {
+            let typed = if self.with_types {
+                replies.next()
+            } else {
+                None
+            };
+            replies.next().map(|children| Listing { typed, children })
+        };
+        let listings: Vec<Listing> = std::iter::from_fn(next_listing).collect();
+
+        let (listed, unlisted) = paths.split_at(listings.len());
+        for path in listed {
+            self.discarded_bytes.remove(path);
+        }
+        // The last reply about each node is its listing.
+        let sizes = discarded
+            .into_iter()
+            .rev()
+            .step_by(requests.len() / paths.len());
+        self.discarded_bytes
+            .extend(unlisted.iter().rev().cloned().zip(sizes));
+        Ok(listings)
+    }
+
+    /// Decodes the listings of `nodes`, and queues their children. They must be the first unlisted
+    /// nodes in walk order.
+    fn queue(
+        &mut self,
+        connection: &ClientConnection,
+        nodes: Vec<KnownNode>,
+        listings: Vec<Listing>,
+    ) -> Result<Vec<ListedNode>, CliError> {
         let queued_before = self.to_list.len();
         let mut listed = Vec::with_capacity(nodes.len());
-        for node in nodes {
-            let typed = self.with_types.then(&mut next_reply);
-            listed.push(match decode_listing(&node.path, next_reply(), typed) {
+        for (node, listing) in nodes.into_iter().zip(listings) {
+            listed.push(match decode_listing(&node.path, listing) {
                 Ok((names, stat)) => {
                     let children = self.queue_children(connection, &node, names);
                     let KnownNode { path, depth, last } = node;
@@ -346,10 +410,9 @@ impl SubtreeWalk {
 /// Returns the names of a node's children and its `Stat`, with the node type from `typed`.
 fn decode_listing(
     path: &str,
-    listing: OwnedReply,
-    typed: Option<OwnedReply>,
+    Listing { typed, children }: Listing,
 ) -> Result<(Vec<Box<str>>, Stat), CliError> {
-    let listing = listing.checked(path)?;
+    let listing = children.checked(path)?;
     let (names, mut stat) = listing.reply().children_and_stat()?;
     if let Some(typed) = typed
         && let Response::Stat(typed) = typed.checked(path)?.response()?

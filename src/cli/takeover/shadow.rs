@@ -183,6 +183,7 @@ impl ShadowArgs {
         };
         let options = ServeOptions {
             is_new: false,
+            profile: "default",
             prepared,
             reload: &reload,
             on_serving: &on_serving,

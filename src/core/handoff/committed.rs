@@ -48,6 +48,8 @@ pub struct BatchTimes {
     pub zxid: Zxid,
     /// When the batch was passed to the log, which on a leader is when it was ordered.
     pub ordered_us: u64,
+    /// How long it had waited for the log by then. This is a duration.
+    pub log_wait_us: u64,
     /// When it became durable locally.
     pub durable_us: u64,
     /// When it was known to be durable on a quorum.

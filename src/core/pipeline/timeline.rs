@@ -15,6 +15,8 @@ pub struct BatchTimeline {
     /// Start time of the log write in flight.
     writing_us: Option<u64>,
     log: Log,
+    /// Since when the transactions up to each zxid have waited for the log.
+    waiting: VecDeque<(Zxid, u64)>,
     in_flight: VecDeque<BatchTimes>,
 }
 
@@ -46,11 +48,34 @@ impl BatchTimeline {
         self.begin(batch.position().zxid, now_us);
     }
 
+    /// Records that the transactions up to `last` are ready for a log that ends at `appended`.
+    #[inline]
+    pub(crate) fn waits_for_log(&mut self, last: Zxid, appended: Zxid, now_us: u64) {
+        if last <= appended {
+            // A snapshot or a new leader may have made the waiting ones obsolete.
+            self.waiting.clear();
+        } else if self.waiting.len() < BATCHES_MAX
+            && self.waiting.back().is_none_or(|(known, _)| *known < last)
+        {
+            self.waiting.push_back((last, now_us));
+        }
+    }
+
     fn begin(&mut self, zxid: Zxid, now_us: u64) {
+        let since_us = self
+            .waiting
+            .front()
+            .map_or(now_us, |(_, since_us)| *since_us);
+        while self
+            .waiting
+            .pop_front_if(|(last, _)| *last <= zxid)
+            .is_some()
+        {}
         if self.in_flight.len() < BATCHES_MAX {
             self.in_flight.push_back(BatchTimes {
                 zxid,
                 ordered_us: now_us,
+                log_wait_us: now_us - since_us,
                 ..BatchTimes::default()
             });
         }
@@ -98,9 +123,14 @@ impl BatchTimeline {
         last.filter(|batch| batch.zxid == zxid)
     }
 
-    /// Records the duration of a snapshot write.
-    pub(crate) fn snapshot(&mut self, took_ms: u64) {
+    pub(crate) fn set_writing_snapshot(&mut self, is_writing: bool) {
+        self.log.is_writing_snapshot = is_writing;
+    }
+
+    /// Records a snapshot that has been written.
+    pub(crate) fn snapshot(&mut self, took_ms: u64, bytes: u64) {
         self.log.snapshots.record(took_ms * 1000);
+        self.log.snapshot_bytes += bytes;
     }
 
     /// Counts a snapshot sent to a lagging server.
@@ -119,6 +149,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_batch_waits_for_the_log_from_its_first_transaction() {
+        let mut timeline = BatchTimeline::default();
+        for (last, now_us) in [(3, 10), (3, 12), (5, 20), (8, 30)] {
+            timeline.waits_for_log(Zxid(last), Zxid(1), now_us);
+        }
+        for (zxid, now_us) in [(5, 50), (8, 90), (9, 95)] {
+            timeline.begin(Zxid(zxid), now_us);
+        }
+        let waits = [5, 8, 9].map(|zxid| timeline.end(Zxid(zxid), 100).unwrap().log_wait_us);
+        assert_eq!(waits, [40, 60, 0]);
+    }
+
+    #[test]
     fn each_batch_has_its_times() {
         let mut timeline = BatchTimeline::default();
         timeline.write_begins(10);
@@ -130,6 +173,7 @@ mod tests {
         let times = |zxid, ordered_us, durable_us| BatchTimes {
             zxid: Zxid(zxid),
             ordered_us,
+            log_wait_us: 0,
             durable_us,
             committed_us: 90,
         };

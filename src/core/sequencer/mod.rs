@@ -65,7 +65,7 @@ pub struct Sequencer {
     held: HeldCommits,
     /// The zxid of the last [`Sequencer::view_applied`].
     applied: Zxid,
-    next_reap_ms: u64,
+    reaper: leader::reaping::Reaper,
     /// The next `TreeState` comes from another server's snapshot.
     has_new_state: bool,
 }
@@ -86,7 +86,7 @@ impl Sequencer {
             pinned: PinnedBudget::default(),
             held: HeldCommits::default(),
             applied: Zxid::ZERO,
-            next_reap_ms: now_ms + config.reap.interval_ms,
+            reaper: leader::reaping::Reaper::new(config.reap, now_ms),
             has_new_state: false,
             cx: SequencerContext::new(config, start, now_ms),
         }
@@ -338,7 +338,26 @@ impl Sequencer {
     /// Returns whether the next tick would delete container and TTL nodes, which only the
     /// `TreeState` indexes.
     pub(crate) fn is_reaping_due(&self, now_ms: u64) -> bool {
-        now_ms >= self.next_reap_ms && self.proposes()
+        now_ms >= self.reaper.next_check_ms() && self.proposes()
+    }
+
+    /// Finds out whether a container or TTL node must be deleted before the tick at `tick_ms`.
+    /// Without `indexed`, that tick deletes it.
+    #[inline]
+    pub(crate) fn plan_reaping(
+        &mut self,
+        indexed: Option<&TreeState>,
+        tick_ms: u64,
+        now_ms: u64,
+        wall_ms: i64,
+    ) {
+        let state = indexed.filter(|_| self.reaper.next_check_ms() < tick_ms && self.proposes());
+        self.reaper.plan(state, now_ms, wall_ms);
+    }
+
+    /// Returns when [`Sequencer::tick`] has work that the regular tick would delay.
+    pub(crate) fn early_tick_ms(&self) -> u64 {
+        self.pause_end_ms().min(self.reaper.wake_ms())
     }
 
     /// Like [`Sequencer::tick`]. Without `indexed`, reaping is postponed.
@@ -385,11 +404,10 @@ impl Sequencer {
             return;
         }
 
-        if let Some(indexed) =
-            indexed.filter(|_| now_ms >= self.next_reap_ms && !self.cx.ends_large_session())
+        if let Some(indexed) = indexed
+            .filter(|_| now_ms >= self.reaper.next_check_ms() && !self.cx.ends_large_session())
         {
-            self.next_reap_ms = now_ms + self.cx.config.reap.interval_ms;
-            self.cx.reap(indexed, wall_ms);
+            self.reaper.reap(&mut self.cx, indexed, now_ms, wall_ms);
         }
 
         // Last, so that clients' large transactions cannot starve the expiry of a large session.
@@ -431,6 +449,16 @@ impl Sequencer {
     }
 
     // ---- the log
+
+    /// Returns the last transaction that this server has proposed or received.
+    pub(crate) fn last_ordered(&self) -> Zxid {
+        let received = self.cx.zab.appended().zxid;
+        if self.leader.is_some() {
+            received.max(self.cx.proposals.last())
+        } else {
+            received
+        }
+    }
 
     /// Returns the number of transactions in the open batch.
     pub(crate) fn open_txns(&self) -> usize {

@@ -50,6 +50,8 @@ pub struct ShardConfig {
     pub local_sessions: bool,
     /// The membership in ZooKeeper's format, returned for `/zookeeper/config`; empty for none.
     pub membership: String,
+    /// A request that takes this long is reported for the log.
+    pub slow_request_us: u64,
     /// Enables the audit log. The value is the user that the server runs as.
     pub audit: Option<String>,
     /// A random secret, so that clients cannot choose paths that collide in this process's hash
@@ -98,6 +100,7 @@ impl Default for ShardConfig {
             read_only_mode: false,
             local_sessions: false,
             membership: String::new(),
+            slow_request_us: u64::MAX,
             audit: None,
             hash_key: [0; 16],
             keeper: KeeperProfile::default(),

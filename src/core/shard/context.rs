@@ -79,6 +79,7 @@ impl ShardContext {
         config.bounds.queued_bytes_max =
             budgets.pool().read_ahead_bytes(budgets.queued.total) as usize;
 
+        let metrics = ShardMetrics::new(config.slow_request_us);
         ShardContext {
             keeper: Arc::new(config.keeper.clone()),
             iteration: 0,
@@ -101,7 +102,7 @@ impl ShardContext {
             submits: SubmitQueue::default(),
             actions: ActionQueue::default(),
             long_reads: LongReads::default(),
-            metrics: ShardMetrics::default(),
+            metrics,
             audit: ShardAuditLog::new(config.audit.clone()),
             config: Arc::new(config),
         }
@@ -224,12 +225,15 @@ impl ShardContext {
         }
         let total_cost = cost + ids_bytes as u64 * cost::IDENTITIES_BYTE;
         let changes_before = self.scheduler.on_submitted(conn, total_cost, body.len());
+        let at_us = conn.schedule.held_back_us().unwrap_or(self.now_us);
         conn.submitted(
             SubmittedRequest {
                 sequence,
                 xid,
                 opcode,
-                at_us: conn.schedule.held_back_us().unwrap_or(self.now_us),
+                at_us,
+                admission_us: self.now_us.saturating_sub(at_us) as u32,
+                bytes: body.len() as u32,
                 echo_bytes: echo.len(),
                 cost: total_cost,
                 changes_before,

@@ -8,6 +8,7 @@ use super::connection::connection_table::ConnectionUsage;
 use super::monitoring::meter::LatencyMeter;
 use super::monitoring::sampler::{RequestSample, SlowRequest, shortened};
 use super::read::reads::{ReadContext, watches_requested};
+use super::slow_clients::SlowClients;
 use super::{Shard, ShardReport};
 use crate::acl::identities::Identities;
 use crate::handoff::message::is_sequenced;
@@ -88,6 +89,11 @@ impl Shard {
     /// call.
     pub fn take_samples(&mut self) -> (Vec<RequestSample>, Vec<SlowRequest>) {
         self.cx.metrics.take_samples()
+    }
+
+    /// Takes the requests that have exceeded the threshold of the log since the last call.
+    pub fn take_slow_clients(&mut self) -> SlowClients {
+        self.cx.metrics.take_slow_clients()
     }
 
     /// Serves a request frame (without length prefix) as a client with identities `ids`. The

@@ -38,7 +38,7 @@ pub use limits::{bounds, rates};
 pub use monitoring::audit_lines::AuditLines;
 pub use monitoring::counters::ShardCounters;
 pub use monitoring::metrics::ShardReport;
-pub use monitoring::{meter, sampler};
+pub use monitoring::{meter, sampler, slow_clients};
 pub use read::long_reads::{LongRead, LongReply};
 pub use read::reads;
 pub use session::login_throttle;

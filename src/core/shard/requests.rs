@@ -17,7 +17,6 @@ use falconer_wire::code::Code;
 use falconer_wire::limits::{INPUT_SLACK_BYTES, OUTPUT_BYTES_MAX};
 use falconer_wire::request::{Request, leading_path, opcode};
 use falconer_wire::{extension, jute, response};
-use std::iter::{once, repeat_n};
 
 /// The sequencer is told whenever this much more of one request has arrived.
 const LARGE_REQUEST_STEP_BYTES: usize = 4 << 20;
@@ -193,7 +192,12 @@ impl Shard {
                         argument.into(),
                     ));
                 }
-                InputFrame::TooLong { len, xid } => self.cx.reject_oversized_frame(conn, len, xid),
+                InputFrame::TooLong { len, xid } => {
+                    // The client of a multi must send its operations singly: see `large_multis`.
+                    let is_answered = conn.of_keeper || !is_multi(&bytes[used..]);
+                    self.cx
+                        .reject_oversized_frame(conn, len, xid.filter(|_| is_answered));
+                }
             }
         }
         self.cx.read_cache.burst_requests = 0;
@@ -242,10 +246,8 @@ impl Shard {
                 self.cx.reject_unauthenticated(conn, xid)
             }
             opcode::MULTI | opcode::MULTI_READ
-                if frame.len() > self.cx.config.bounds.frame_bytes_max =>
-            {
-                self.cx.reject_oversized_multi(conn, frame)?
-            }
+                if frame.len() > self.cx.config.bounds.frame_bytes_max
+                    && !self.cx.admit_large_multi(conn, frame)? => {}
             _ if !is_sequenced(op) => self.reads().on_read(conn, op, frame)?,
             opcode::CLOSE_SESSION if conn.session.is_read_only() => {
                 response::reply(&mut conn.output.frames, xid, self.cx.applied, Code::OK);
@@ -274,6 +276,12 @@ impl Shard {
         }
         Ok(())
     }
+}
+
+/// Whether `received` starts with the frame of a multi or multiRead.
+fn is_multi(received: &[u8]) -> bool {
+    let header = received.get(size_of::<i32>()..).and_then(split_header);
+    matches!(header, Some((_, opcode::MULTI | opcode::MULTI_READ, _)))
 }
 
 impl ShardContext {
@@ -410,48 +418,5 @@ impl ShardContext {
                 format_args!("frame of {len} bytes exceeds jute.maxbuffer ({limit})"),
             ),
         }
-    }
-
-    /// Fails a multi or multiRead in the form that its client expects, in request order. The
-    /// connection stays open.
-    #[cold]
-    fn reject_oversized_multi(
-        &mut self,
-        conn: &mut ClientConn,
-        frame: &[u8],
-    ) -> Result<(), WaitReason> {
-        let Some((xid, op, body)) = split_header(frame) else {
-            unreachable!("header was already parsed")
-        };
-        if !conn.pending.is_empty() || !self.scheduler.may_decode(frame) {
-            return Err(WaitReason::Iteration);
-        }
-        self.scheduler
-            .charge(conn, body.len() as u64 * cost::BYTE_DECODED);
-        let out = &mut conn.output.frames;
-        let zxid = self.applied;
-        let code = Code::BAD_ARGUMENTS;
-        match Request::decode_within(op, body, self.keeper.rules.multi_ops_max) {
-            Ok(Request::Multi(ops)) if ops.count > 0 => {
-                response::multi_refused(
-                    out,
-                    xid,
-                    zxid,
-                    once(code).chain(repeat_n(Code::RUNTIME_INCONSISTENCY, ops.count - 1)),
-                );
-                self.audit.on_denied(conn, "multiOperation");
-            }
-            Ok(Request::MultiRead(ops)) if !conn.of_keeper => {
-                response::multi_refused(out, xid, zxid, repeat_n(code, ops.count))
-            }
-            _ => response::reply(out, xid, zxid, code),
-        }
-        let len = frame.len();
-        let limit = self.config.bounds.frame_bytes_max;
-        self.metrics.on_limit(ClientLimit::Frame, conn.peer, || {
-            format!("multi rejected: {len} bytes exceed jute.maxbuffer ({limit})")
-        });
-        self.metrics.on_response(conn, xid, op, zxid, self.now_us);
-        Ok(())
     }
 }

@@ -3,7 +3,13 @@
 //! It collects a report from every core and aggregates them; `admin` formats the result. Slow
 //! directory scans and long connection lists therefore do not delay clients.
 
+use super::slow_requests;
+use crate::credential_check::CredentialCheck;
+use crate::running_settings::SETTINGS_QUERY;
 use falconer_admin::api::{NodeWatchers, WATCHERS_MAX, Watcher};
+use falconer_admin::namespaces::Namespaces;
+use falconer_admin::sessions::SessionScope;
+use falconer_admin::slow_log::SlowLog;
 use falconer_config::fourletter::{PEER_STATUS, STATUS, Whitelist};
 use falconer_host::names::{host_name, kernel_release};
 
@@ -26,7 +32,7 @@ use falconer_admin::history::{self, LatencyTotals, StatsHistory};
 use falconer_admin::integrity::IntegrityStatus;
 use falconer_admin::refusals::RefusalWindow;
 use falconer_admin::status::{AdminListener, DiskUsage, MemoryUsage, ServerStatus};
-use falconer_admin::top::{LoadSample, Slow, StageLatencies, TopTracker};
+use falconer_admin::top::{LoadSample, TopTracker};
 use falconer_admin::write_path::WritePathWindow;
 use falconer_admin::{
     CertificateStatus, HostInfo, LastSnapshot, MemoryParts, MemoryPressure, ResourceStats,
@@ -37,9 +43,9 @@ use falconer_config::{AdminSection, Settings};
 use falconer_core::conn_id::ConnId;
 use falconer_core::keeper::KeeperProfile;
 use falconer_core::sequencer::SequencerQueueStats;
-use falconer_core::shard::sampler::{RequestSample, SlowRequest};
+use falconer_core::shard::sampler::RequestSample;
 use falconer_core::shard::{self, ShardCounters, WatchSample};
-use falconer_core::timing::{Latency, LatencyHistogram, SizeStats, WriteStage};
+use falconer_core::timing::{Latency, LatencyHistogram, QueueParts, SizeStats, WriteStage};
 use falconer_core::watch::WatchTableCursor;
 use falconer_log::snapshot;
 use falconer_tree::TreeView;
@@ -120,6 +126,9 @@ pub(crate) fn start(
         trace_mask: fourletter::TRACE_MASK,
         history: StatsHistory::default(),
         heaviest: TopTracker::default(),
+        namespaces: Namespaces::new(&config.metrics.paths),
+        slow_log: SlowLog::default(),
+        credentials: CredentialCheck::of(config),
         refusals: RefusalWindow::default(),
         health: HealthMonitor::default(),
         open_files: OpenFileCounter::default(),
@@ -158,6 +167,9 @@ pub(crate) fn start(
                 // No client connection carries this request, so none is left out of the count.
                 FourLetterRequester::Peer(respond) if word == STATUS => {
                     respond(handler.status(false));
+                }
+                FourLetterRequester::Peer(respond) if word == SETTINGS_QUERY => {
+                    respond(serde_json::json!(handler.server.settings.shared()).to_string());
                 }
                 FourLetterRequester::Client {
                     core,
@@ -239,6 +251,9 @@ struct AdminHandler {
     trace_mask: i64,
     history: StatsHistory,
     heaviest: TopTracker,
+    namespaces: Namespaces,
+    slow_log: SlowLog,
+    credentials: CredentialCheck,
     refusals: RefusalWindow,
     write_path: WritePathWindow,
     health: HealthMonitor,
@@ -311,8 +326,14 @@ impl AdminHandler {
         }
         let reports = self.reports(word);
         let mut stats = self.aggregate(word, &reports);
+        if word == STATUS {
+            stats.symptoms.unusable_credentials = self.credentials.problem(stats.now_ms / 1000);
+        }
         if word == fourletter::WATCHERS {
             stats.watchers = self.watchers(fourletter::path_of(argument));
+        }
+        if word == fourletter::SESSIONS {
+            stats.session_scope = SessionScope::of_argument(argument);
         }
         if matches!(&word, b"wchc" | b"wchp") {
             stats.lists.watches = self.server.cores[..self.server.shards]
@@ -368,12 +389,20 @@ impl AdminHandler {
         let slowest = reports
             .iter_mut()
             .flat_map(|report| std::mem::take(&mut report.slowest));
-        let slowest = slowest.map(|request| slow(&request, to_wall)).collect();
+        let slowest = slowest
+            .map(|request| slow_requests::described(&request, to_wall))
+            .collect();
         let samples = reports
             .iter_mut()
             .flat_map(|report| std::mem::take(&mut report.samples));
+        let samples: Vec<LoadSample> = samples.map(sample_usage).collect();
+        self.namespaces.tick(&samples);
         self.heaviest
-            .tick(stats.uptime_ms, samples.map(sample_usage), slowest);
+            .tick(stats.uptime_ms, samples.into_iter(), slowest);
+        for report in &mut reports {
+            self.slow_log.add(std::mem::take(&mut report.slow_clients));
+        }
+        slow_requests::log(self.slow_log.take_lines(stats.uptime_ms));
         self.last_reports = reports;
     }
 
@@ -491,6 +520,8 @@ impl AdminHandler {
                 replaced_files: changes.replaced,
                 displaced_paths: changes.displaced.into_iter().map(Into::into).collect(),
                 future_zxid: reports.iter().filter_map(|r| r.stats.future_zxid).max(),
+                settings_differ_from: self.health.settings_differ_from(),
+                unusable_credentials: None,
             },
             snapshots_failed: pipeline.snapshots_failed,
             problems: self.health.problems(),
@@ -512,7 +543,7 @@ impl AdminHandler {
             watched_paths: sum(|r| r.watched_paths),
             uptime_ms: now.ms,
             now_ms: now.wall_ms,
-            namespaces: self.heaviest.namespaces().clone(),
+            namespaces: self.namespaces.clone(),
             quota_refusals: pipeline.quota_refusals.clone(),
             watchers: NodeWatchers::default(),
             points: if word == fourletter::HISTORY {
@@ -706,7 +737,11 @@ fn watcher(client: shard::NodeWatcher) -> Watcher {
 fn totals(reports: &[CoreReport], pipeline: &CoreReport) -> LatencyTotals {
     let mut operations = vec![LatencyHistogram::default(); Operation::ALL.len()];
     let mut stages = vec![LatencyHistogram::default(); WriteStage::ALL.len()];
+    let mut queue_parts = vec![LatencyHistogram::default(); QueueParts::NAMES.len()];
     for report in reports {
+        for (all, times) in queue_parts.iter_mut().zip(&report.queue_parts) {
+            all.merge(times);
+        }
         for (all, times) in operations.iter_mut().zip(&report.times) {
             all.merge(times);
         }
@@ -717,6 +752,7 @@ fn totals(reports: &[CoreReport], pipeline: &CoreReport) -> LatencyTotals {
     LatencyTotals {
         operations,
         stages,
+        queue_parts,
         log: pipeline.log.clone(),
     }
 }
@@ -763,48 +799,6 @@ fn watch_usage(watch: &WatchSample) -> LoadSample {
         path,
         watches,
         ..LoadSample::default()
-    }
-}
-
-/// `to_wall` is the offset in ms from the server's monotonic clock to wall time.
-fn slow(request: &SlowRequest, to_wall: i64) -> Slow {
-    let SlowRequest {
-        came_us,
-        turn_us,
-        left_us,
-        ..
-    } = *request;
-    let send = left_us - turn_us;
-    let stages = match request.batch {
-        Some(batch) => {
-            let (log, quorum) = batch.log_and_quorum_us();
-            let queue = batch.ordered_us.saturating_sub(came_us);
-            let apply = turn_us.saturating_sub(batch.committed_us);
-            Some(StageLatencies {
-                queue,
-                log,
-                quorum,
-                apply,
-                send,
-            })
-        }
-        None if request.operation.is_write() => None,
-        None => Some(StageLatencies {
-            queue: turn_us - came_us,
-            send,
-            ..StageLatencies::default()
-        }),
-    };
-    Slow {
-        at_ms: (came_us / 1000) as i64 + to_wall,
-        us: left_us - came_us,
-        cpu_us: request.work / 1000,
-        address: request.address.to_canonical().to_string(),
-        session: format!("0x{:x}", request.session),
-        operation: request.operation.name().into(),
-        is_write: request.operation.is_write(),
-        path: request.path.clone(),
-        stages,
     }
 }
 

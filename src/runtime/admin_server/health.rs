@@ -5,7 +5,8 @@
 
 use super::peer_query::PeerQuery;
 use crate::control::ServerShared;
-use crate::peer::queries::PeerResponse;
+use crate::peer::queries::{PeerResponse, values_of};
+use crate::running_settings::{SETTINGS_QUERY, SettingDifference};
 use crate::survey::PeerStatuses;
 use falconer_admin::failures::FailureLog;
 use falconer_admin::findings::{Finding, Severity, SurveyError, SurveyedServer};
@@ -30,6 +31,9 @@ pub(super) struct HealthMonitor {
     failures: FailureLog,
     /// The epoch in which this server last queried its peers.
     queried_epoch: Option<u32>,
+    /// On a leader, the query for the peers' settings, and the result of the last one.
+    settings_query: Option<PeerQuery>,
+    differences: Vec<SettingDifference>,
 }
 
 impl HealthMonitor {
@@ -45,6 +49,7 @@ impl HealthMonitor {
             return self.start_check(server, ServerStatus::of(stats, false));
         };
 
+        self.compare_settings(server);
         let mut responses = query
             .map(|query| query.collect(Duration::ZERO))
             .unwrap_or_default();
@@ -66,7 +71,7 @@ impl HealthMonitor {
             }
         };
         let mut findings = report.findings();
-        findings.retain(|finding| !finding.is_part_of_upgrade());
+        findings.retain(|finding| !finding.is_part_of_rolling_change());
 
         // A restart or an election causes findings that are gone by the next check.
         let has_lasted = findings.is_empty() == self.findings.is_empty();
@@ -82,7 +87,32 @@ impl HealthMonitor {
             && own.leader.is_some()
             && (self.queried_epoch.replace(own.epoch) != Some(own.epoch) || own.leads());
         let query = is_due.then(|| PeerQuery::send(server, &STATUS));
+        let compares = own.serving && own.leads();
+        self.settings_query = compares.then(|| PeerQuery::send(server, &SETTINGS_QUERY));
         self.started = Some((own, query));
+    }
+
+    fn compare_settings(&mut self, server: &ServerShared) {
+        let responses = self
+            .settings_query
+            .take()
+            .map(|query| query.collect(Duration::ZERO));
+        let differences = server
+            .settings
+            .differences(values_of(responses.unwrap_or_default()));
+        for difference in differences
+            .iter()
+            .filter(|new| !self.differences.contains(new))
+        {
+            tracing::warn!(%difference, "servers have different settings");
+        }
+        self.differences = differences;
+    }
+
+    pub(super) fn settings_differ_from(&self) -> Vec<u16> {
+        let mut servers: Vec<u16> = self.differences.iter().map(|found| found.server).collect();
+        servers.dedup();
+        servers
     }
 
     fn note_failures(&mut self, own: &ServerStatus, responses: &PeerStatuses, elapsed_ms: u64) {

@@ -6,3 +6,4 @@ mod health;
 pub(crate) mod http;
 mod open_files;
 mod peer_query;
+mod slow_requests;

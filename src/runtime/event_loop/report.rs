@@ -74,6 +74,7 @@ pub(super) fn of(
         members: state.members().map(str::to_owned),
         times: shard.meter().times().to_vec(),
         stages: shard.meter().stages().to_vec(),
+        queue_parts: shard.meter().queue_parts().to_vec(),
         some_watches: if word == TOP {
             shard.sample_watches()
         } else {

@@ -604,6 +604,7 @@ impl ShardDriver {
         let mut report = report::of(self.channels.core, &self.shard, &self.tls, word, now);
         if word == TAKE {
             (report.samples, report.slowest) = self.shard.take_samples();
+            report.slow_clients = self.shard.take_slow_clients();
         }
         report
     }

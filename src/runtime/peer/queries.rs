@@ -10,6 +10,9 @@
 //! of a second process with its id. `secr` carries the fingerprints of the sender's peer secrets.
 
 use super::fingerprints::SecretFingerprints;
+use crate::running_settings::SETTINGS_QUERY;
+use falconer_admin::fourletter;
+use falconer_admin::sessions::SessionScope;
 use falconer_wire::limits::PEER_FRAME_BYTES_MAX;
 use falconer_zab::frame_kind::FrameKind;
 use falconer_zab::message::{Encode, EncodedPeerMessage, FieldWriter};
@@ -43,6 +46,18 @@ impl<T> PeerResponse<T> {
     pub(crate) fn has_timed_out(&self) -> bool {
         matches!(self, PeerResponse::Failed(error) if error == TIMED_OUT)
     }
+}
+
+/// Returns the values of the peers that have sent one.
+pub(crate) fn values_of<T>(
+    responses: impl IntoIterator<Item = (u16, PeerResponse<T>)>,
+) -> impl Iterator<Item = (u16, T)> {
+    responses
+        .into_iter()
+        .filter_map(|(peer, response)| match response {
+            PeerResponse::Value(value) => Some((peer, value)),
+            PeerResponse::Failed(_) => None,
+        })
 }
 
 /// Receives the responses to one query. A later response of a peer replaces an earlier one.
@@ -193,8 +208,9 @@ impl LinkQueries {
             self.peer_secrets = SecretFingerprints::decode(argument);
             return None;
         }
-        let is_valid =
-            falconer_admin::fourletter::argument_bytes(word, argument) == Some(argument.len());
+        let is_valid = fourletter::argument_bytes(word, argument) == Some(argument.len())
+            || word == SETTINGS_QUERY
+            || (word == fourletter::SESSIONS && argument == SessionScope::All.argument());
         (is_valid && self.received < IN_FLIGHT_MAX).then(|| {
             self.received += 1;
             IncomingQuery {

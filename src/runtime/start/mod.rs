@@ -40,6 +40,7 @@ use crate::probe;
 use crate::progress::LoadPhase;
 use crate::resources::{self, ResourcePlan, SystemLimits};
 use crate::ring::IoBackend;
+use crate::running_settings::RunningSettings;
 use crate::zk_learners;
 use falconer_config::Settings;
 use falconer_config::placement::ThreadPlacement;
@@ -74,6 +75,8 @@ const DESCRIPTORS_RESERVED: u64 = 1 << 18;
 pub struct ServeOptions<'a> {
     /// The operator's request to bootstrap a new ensemble.
     pub is_new: bool,
+    /// The name or the file of the profile that the settings include.
+    pub profile: &'a str,
     /// Data that is already in memory. Without it the server reads the data directory.
     pub prepared: Option<PreparedData>,
     /// Rereads the configuration on SIGHUP, and reports its own errors.
@@ -108,12 +111,14 @@ pub fn prepare_process() {
 pub fn serve(mut config: Settings, options: ServeOptions<'_>) -> Result<(), StartError> {
     let ServeOptions {
         is_new,
+        profile,
         prepared,
         reload,
         on_serving,
     } = options;
     let placements = ThreadPlacement::plan(&config.machine(), &config);
     placements.check(false).map_err(StartError::Thread)?;
+    let settings = RunningSettings::new(&config, profile);
     place_main_thread(&placements);
     let events = MainThreadEvents::start()?;
     memory::release_regularly(resources::configured_memory_bytes(&config))?;
@@ -147,6 +152,7 @@ pub fn serve(mut config: Settings, options: ServeOptions<'_>) -> Result<(), Star
         learners.is_some(),
         audit_log(&config)?,
         plan,
+        settings,
     )?;
     server.feed = Arc::new(FeedHub::new(core_config::feed_config(
         &config,
@@ -573,6 +579,7 @@ impl RunningServer {
     /// Applies the rate limits of a reloaded configuration and, as Keeper does, the server list of
     /// one in its format.
     fn on_reloaded(&mut self, config: Settings) {
+        self.server.settings.on_reloaded(&config);
         let count = config.limits.rates.len();
         self.server.set_rates(RateLimiter::new(config.limits.rates));
         let follows_files = self.server.keeper.files.is_some() && !config.features.reconfig;

@@ -4,7 +4,7 @@
 use super::*;
 use falconer_core::shard::bounds::ShardLimits;
 use falconer_wire::jute::write_string;
-use falconer_wire::limits::{EVENT_BYTES_MAX, MULTI_READ_BYTES_MAX};
+use falconer_wire::limits::{EVENT_BYTES_MAX, GATHERED_BYTES_MAX};
 use falconer_wire::request::{AclList, opcode};
 use falconer_wire::response::Response;
 
@@ -495,10 +495,15 @@ fn a_multi_read_response_is_bounded() {
     let mut ops = vec![get("/big", false); 100];
     ops.push(get("/small", false));
     let raw = MultiOps::encode_ops(&ops);
-    let (header, body) = server.call(
-        one,
-        &Request::MultiRead(MultiOps::from_encoded(&raw).unwrap()),
-    );
+    let read = Request::MultiRead(MultiOps::from_encoded(&raw).unwrap());
+
+    let stock = server.session(0);
+    server.send(stock, 1, &read);
+    server.settle();
+    assert!(server.frames(stock).is_empty() && server.is_closed(stock));
+
+    server.call(one, &get("/keeper/api_version", false));
+    let (header, body) = server.call(one, &read);
     let Response::Multi(results) =
         Response::decode(opcode::MULTI_READ, &mut JuteReader::new(&body)).unwrap()
     else {
@@ -507,7 +512,7 @@ fn a_multi_read_response_is_bounded() {
     let fit = results.iter().filter(|one| one.result.is_ok()).count();
     assert_eq!(
         (header.err, results.len(), fit),
-        (Code::OK, 101, MULTI_READ_BYTES_MAX / (1_000_000 + 81) + 1)
+        (Code::OK, 101, GATHERED_BYTES_MAX / (1_000_000 + 81) + 1)
     );
     assert!(
         results[fit - 1..100]

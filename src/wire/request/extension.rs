@@ -1,8 +1,8 @@
 //! Extensions to the ZooKeeper protocol. `docs/internals/client-protocol.md` specifies the encoding.
 //!
 //! Opcodes 500 to 506 come from ClickHouse Keeper and are encoded as its clients expect. Paged
-//! child listing (2000), leadership transfer (2001), tree replacement (2002) and the typed Stat
-//! (2010) are specific to Falconer. Keeper's recursive list is in `keeper`.
+//! child listing (2000), leadership transfer (2001), tree replacement (2002), the typed Stat (2010)
+//! and subtree pages (2024) are specific to Falconer. Keeper's recursive list is in `keeper`.
 
 use super::CreateRequest;
 use crate::jute::{JuteReader, Malformed, write_bool, write_i32, write_string};
@@ -22,6 +22,8 @@ pub mod opcode {
     pub const LEAD: i32 = 2001;
     pub const REPLACE: i32 = 2002;
     pub const TYPED_STAT: i32 = 2010;
+    /// Follows the opcodes of the feed, which also keep state between requests.
+    pub const SUBTREE_PAGE: i32 = 2024;
 
     /// Returns whether the leader orders this request. Other requests are handled by the server
     /// that receives them.
@@ -106,6 +108,11 @@ pub enum ExtensionRequest<'a> {
     TypedStat {
         path: Cow<'a, str>,
     },
+    /// Returns the next nodes of a subtree, all as of the zxid of its first page.
+    SubtreePage {
+        path: Cow<'a, str>,
+        is_first: bool,
+    },
 }
 
 /// A request for children in name order, starting at the first name greater than `after`.
@@ -186,6 +193,10 @@ impl<'a> ExtensionRequest<'a> {
             opcode::TYPED_STAT => ExtensionRequest::TypedStat {
                 path: r.required()?,
             },
+            opcode::SUBTREE_PAGE => ExtensionRequest::SubtreePage {
+                path: r.required()?,
+                is_first: r.bool()?,
+            },
             _ => return Ok(None),
         }))
     }
@@ -204,6 +215,7 @@ impl<'a> ExtensionRequest<'a> {
             ExtensionRequest::Lead { .. } => opcode::LEAD,
             ExtensionRequest::Replace => opcode::REPLACE,
             ExtensionRequest::TypedStat { .. } => opcode::TYPED_STAT,
+            ExtensionRequest::SubtreePage { .. } => opcode::SUBTREE_PAGE,
         }
     }
 
@@ -217,6 +229,7 @@ impl<'a> ExtensionRequest<'a> {
             | ExtensionRequest::CheckStat { path, .. }
             | ExtensionRequest::TryRemove { path, .. }
             | ExtensionRequest::TypedStat { path }
+            | ExtensionRequest::SubtreePage { path, .. }
             | ExtensionRequest::ListWithStatsAndData { path, .. }
             | ExtensionRequest::ChildrenPage(ChildrenPageRequest { path, .. }) => path,
             ExtensionRequest::Lead { .. } | ExtensionRequest::Replace => "",
@@ -287,6 +300,10 @@ impl<'a> ExtensionRequest<'a> {
             ExtensionRequest::Lead { server } => write_i32(out, *server),
             ExtensionRequest::Replace => {}
             ExtensionRequest::TypedStat { path } => write_string(out, path),
+            ExtensionRequest::SubtreePage { path, is_first } => {
+                write_string(out, path);
+                write_bool(out, *is_first);
+            }
         }
     }
 }

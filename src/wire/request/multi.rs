@@ -101,6 +101,19 @@ impl<'a> MultiOps<'a> {
         std::iter::from_fn(move || MultiOps::read_op(&mut r).ok().flatten())
     }
 
+    /// Yields for each operation the size of the frame that would send it alone.
+    pub fn frame_bytes_alone(&self) -> impl Iterator<Item = usize> + use<'a> {
+        /// The header of an operation has 9 bytes, and that of a request 8.
+        const HEADER_DIFFERENCE: usize = 1;
+
+        let mut r = JuteReader::new(self.raw);
+        std::iter::from_fn(move || {
+            let before = r.rest().len();
+            MultiOps::read_op(&mut r).ok()??;
+            Some(before - r.rest().len() - HEADER_DIFFERENCE)
+        })
+    }
+
     /// Encodes operations for a multi; borrow the result with [`MultiOps::from_encoded`].
     pub fn encode_ops(ops: &[Request<'_>]) -> Vec<u8> {
         let mut raw = Vec::new();

@@ -8,15 +8,15 @@
 use crate::connection::{OwnedReply, WINDOW};
 use crate::error::CliError;
 use crate::mirror::endpoint::{MirrorEndpoint, MirrorRateLimiter};
-use crate::mirror::keeper::check_path;
-use crate::mirror::keeper::is_keeper;
+use crate::mirror::keeper::{KEEPER, check_path, has_built_in_node, is_keeper};
 use crate::mirror::report::ProgressTimer;
 use crate::mirror::wrapped_counters::{self, CountingNode, GivenCounter, HighestNumbers, WRAP};
-use crate::path::{ROOT, child, join};
+use crate::path::{ROOT, below, join};
 use crate::subtree::transfer::sequence::{counter, parent};
-use crate::subtree::walk::typed_stat;
+use crate::subtree::walk::{SubtreeWalk, typed_stat};
 use falconer_runtime::logging::stderr_line;
 use falconer_tree::path::CONFIG;
+use falconer_wire::acl_text::check_unmasked;
 use falconer_wire::code::Code;
 use falconer_wire::record::Stat;
 use falconer_wire::request::Request;
@@ -27,7 +27,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 pub(super) const QUOTAS: &str = "/zookeeper/quota";
 /// The most requests that one node takes.
-const REQUESTS_PER_NODE: usize = 4;
+const REQUESTS_PER_NODE: usize = 3;
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct CensusNode {
@@ -131,23 +131,14 @@ impl TreeReader {
                 .collect();
         }
         let mut nodes = BTreeMap::new();
-        let mut waiting = roots.clone();
-        let mut progress = ProgressTimer::new();
-        while !waiting.is_empty() {
-            let paths = waiting.split_off(waiting.len().saturating_sub(WINDOW / REQUESTS_PER_NODE));
-            for (path, (node, names)) in paths.iter().zip(self.read_nodes(&paths)?) {
-                waiting.extend(names.iter().map(|name| child(path, name)));
-                nodes.insert(path.as_str().into(), node);
-            }
-            if progress.is_due() {
-                stderr_line!("{}: {} nodes read", self.server.name, nodes.len());
-            }
+        for root in &roots {
+            self.read_subtree(root, &mut nodes)?;
         }
         for path in roots
             .iter()
             .flat_map(|root| std::iter::successors(parent(root), |path| parent(path)))
         {
-            let (node, _) = self.read_nodes(&[path.into()])?.remove(0);
+            let node = self.read_nodes(&[path.into()])?.remove(0);
             nodes.entry(path.into()).or_insert(CensusNode {
                 is_ancestor: true,
                 ..node
@@ -160,15 +151,49 @@ impl TreeReader {
         })
     }
 
-    /// Returns each node with the names of its children.
-    fn read_nodes(&mut self, paths: &[String]) -> Result<Vec<(CensusNode, Vec<String>)>, CliError> {
+    fn read_subtree(
+        &mut self,
+        root: &str,
+        nodes: &mut BTreeMap<Box<str>, CensusNode>,
+    ) -> Result<(), CliError> {
+        let connection = &mut self.server.connection;
+        let mut unlisted = Vec::new();
+        // The comparison excludes the membership, so it need not be readable.
+        if below(root, CONFIG).is_some() && !is_missing(&connection.call_all(&[exists(CONFIG)])?[0])
+        {
+            nodes.insert(CONFIG.into(), CensusNode::default());
+            unlisted.push(CONFIG.into());
+        }
+        // Keeper lets no client write below its own node.
+        if below(root, KEEPER).is_some() && has_built_in_node(connection)? {
+            nodes.insert(KEEPER.into(), self.read_nodes(&[KEEPER.into()])?.remove(0));
+            unlisted.push(KEEPER.into());
+        }
+
+        let mut walk = SubtreeWalk::from(root).without(unlisted);
+        let mut progress = ProgressTimer::new();
+        loop {
+            let walked =
+                walk.next_nodes(&mut self.server.connection, WINDOW / REQUESTS_PER_NODE)?;
+            if walked.is_empty() {
+                return Ok(());
+            }
+            let paths: Vec<String> = walked.iter().map(|node| node.path.clone()).collect();
+            for (walked, node) in walked.into_iter().zip(self.read_nodes(&paths)?) {
+                // The `Stat` of the listing, so that a later one shows a child that was missed.
+                let stat = walked.stat;
+                nodes.insert(walked.path.into(), CensusNode { stat, ..node });
+            }
+            if progress.is_due() {
+                stderr_line!("{}: {} nodes read", self.server.name, nodes.len());
+            }
+        }
+    }
+
+    fn read_nodes(&mut self, paths: &[String]) -> Result<Vec<CensusNode>, CliError> {
         self.limiter.spend(paths.len())?;
         let mut requests = Vec::new();
         for path in paths {
-            requests.push(Request::GetChildren2 {
-                path: path.as_str().into(),
-                watch: false,
-            });
             requests.push(Request::GetData {
                 path: path.as_str().into(),
                 watch: false,
@@ -193,41 +218,23 @@ impl TreeReader {
             .collect()
     }
 
-    fn decode(
-        &self,
-        path: &str,
-        replies: Vec<OwnedReply>,
-    ) -> Result<(CensusNode, Vec<String>), CliError> {
+    fn decode(&self, path: &str, replies: Vec<OwnedReply>) -> Result<CensusNode, CliError> {
         let mut node = CensusNode::default();
-        let mut names = Vec::new();
-        // The comparison excludes the membership, so it need not be readable.
-        if path == CONFIG {
-            return Ok((node, names));
-        }
         check_path(path)?;
         if replies.iter().any(is_missing) {
             return Err(self.changed(path));
         }
-        let mut replies = replies.into_iter().map(|reply| reply.checked(path));
-        let listing = replies.next().expect("each node has a listing")?;
-        let (children, stat) = listing.reply().children_and_stat()?;
-        // No client has created this node, and Keeper lets none write below it.
-        if (path, stat.czxid) != ("/keeper", 0) {
-            names.extend(children.iter().map(|name| name.to_string()));
-        }
-        node.stat = stat;
         for reply in replies {
-            match reply?.response()? {
-                Response::Data(data, _) => node.data = data.map(xxh3_128),
+            match reply.checked(path)?.response()? {
+                Response::Data(data, stat) => {
+                    node.data = data.map(xxh3_128);
+                    node.stat = stat;
+                }
                 Response::Stat(stat) => {
                     node.typed_owner = Some(stat.ephemeral_owner);
                     node.typed_counter = Some(counter(&stat));
                 }
-                Response::Acl(list, _)
-                    if list
-                        .iter()
-                        .any(|entry| entry.scheme == "digest" && entry.id.ends_with(":x")) =>
-                {
+                Response::Acl(list, _) if check_unmasked(&list).is_err() => {
                     let name = &self.server.name;
                     return Err(CliError::Failed(format!(
                         "cannot read the full ACL of {path} on {name}: authenticate with the admin permission"
@@ -244,7 +251,7 @@ impl TreeReader {
                 _ => unreachable!("the response to one of the other requests"),
             }
         }
-        Ok((node, names))
+        Ok(node)
     }
 
     /// Fails if a node has changed since `census`. Returns false if the zxid made a listing

@@ -66,8 +66,8 @@ fn build(
 
     if !matches!(result, Ok(None)) {
         // A node that this plan has not created may belong to another client.
-        let earlier_writes = plan.parents.len() + plan.delete.len();
-        pending.retain(|(index, _)| ((earlier_writes + index) as u64) < progress.done());
+        let created = plan.created_by(progress.done() as usize);
+        pending.retain(|(index, _)| created.contains(index));
     }
     let sealed = set_final_acls(session, &plan.create, &pending);
     if sealed.is_err() || result.as_ref().is_err_and(CliError::is_interruption) {

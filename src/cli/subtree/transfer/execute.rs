@@ -9,8 +9,8 @@ use super::builder;
 use super::plan::{
     ChangePlan, RejectedChange, TXN_BYTES_MAX, encoded_bytes, transactions, with_chroot,
 };
-use super::sequence;
-use super::{SubtreeEntry, trial};
+use super::versions::VersionSteps;
+use super::{SubtreeEntry, quota_room, sequence, trial};
 use crate::connection::ClientConnection;
 use crate::error::CliError;
 use crate::terminal::progress::NodeProgress;
@@ -27,6 +27,13 @@ const SLOW_COUNTER_STEPS: u64 = 1_000_000;
 /// A write, with the path to show if it is rejected.
 type NamedRequest<'p> = (&'p str, Request<'p>);
 
+/// A part of the creates, deletes and sets. Most plans have none after their counters.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum WritePhase {
+    BeforeCounters,
+    AfterCounters,
+}
+
 impl ChangePlan {
     /// Applies the whole plan. Its creates, deletes and sets may take several transactions only
     /// with `in_steps`. A plan that takes several requests is tried first, so that a missing
@@ -37,6 +44,7 @@ impl ChangePlan {
         in_steps: bool,
         progress: &mut NodeProgress,
     ) -> Result<Option<RejectedChange>, CliError> {
+        self.late_creates = quota_room::late_creates(self, connection)?;
         let rejected = self.execute_as(connection, in_steps, progress)?;
 
         // The ACL of a new parent may be what denies the permission.
@@ -57,23 +65,32 @@ impl ChangePlan {
         in_steps: bool,
         progress: &mut NodeProgress,
     ) -> Result<Option<RejectedChange>, CliError> {
-        let steps = transactions(self.write_bytes(connection.chroot()));
-        if steps.len() > 1 && !in_steps {
-            let why = "the changes exceed the request size limit";
-            return Err(CliError::Usage(format!(
-                "{why} and need {} transactions; allow that with --in-steps",
-                steps.len()
-            )));
-        }
+        let chroot = connection.chroot().to_owned();
+        let phases = [WritePhase::BeforeCounters, WritePhase::AfterCounters];
+        let write_bytes = phases
+            .into_iter()
+            .flat_map(|phase| self.write_bytes(&chroot, phase));
         let counter_bytes = self.advance.iter().map(|advance| {
             advance.steps as usize * sequence::step_bytes(&advance.scratch(connection))
         });
-        let bytes: usize = self
-            .write_bytes(connection.chroot())
-            .chain(counter_bytes)
-            .sum();
+        let bytes: usize = write_bytes.chain(counter_bytes).sum();
+        let mut versions = VersionSteps::of(self, &chroot);
         if self.protect.is_empty() && bytes <= TXN_BYTES_MAX {
-            return self.commit_at_once(connection);
+            versions.limit_to(TXN_BYTES_MAX - bytes);
+            return self.commit_at_once(connection, versions);
+        }
+
+        let count = |phase| transactions(self.write_bytes(&chroot, phase)).len();
+        let steps: usize = phases.into_iter().map(count).sum();
+        if steps > 1 && !in_steps {
+            let why = if self.late_creates.is_empty() {
+                "the changes exceed the request size limit"
+            } else {
+                "the changes exceed the request size limit or fill a quota,"
+            };
+            return Err(CliError::Usage(format!(
+                "{why} and need {steps} transactions; allow that with --in-steps"
+            )));
         }
         if let Some(rejected) = trial::check(self, connection)? {
             return Ok(Some(rejected));
@@ -81,11 +98,20 @@ impl ChangePlan {
 
         let mut report = AclReport::default();
         let result = AclChanges::around(self, connection, &mut report, |connection, changes| {
-            let on_commit = |nodes| progress.add(nodes);
-            match self.commit_in_steps(connection, None, changes, on_commit)? {
-                None => self.advance_counters(connection, progress),
-                rejected => Ok(rejected),
+            for phase in phases {
+                let on_commit = |nodes| progress.add(nodes);
+                let mut rejected =
+                    self.commit_in_steps(connection, phase, None, changes, on_commit)?;
+                if rejected.is_none() && phase == WritePhase::BeforeCounters {
+                    rejected = self.advance_counters(connection, progress)?;
+                }
+                if rejected.is_some() {
+                    return Ok(rejected);
+                }
             }
+            versions.commit(connection, progress)?;
+            versions.report();
+            Ok(None)
         });
         progress.count(report.changed_count());
         if !matches!(result, Ok(None)) {
@@ -103,45 +129,75 @@ impl ChangePlan {
         report: &mut AclReport,
     ) -> Result<Option<RejectedChange>, CliError> {
         AclChanges::around(self, connection, report, |connection, changes| {
-            self.commit_in_steps(connection, Some(note), changes, |_| Ok(()))
+            self.commit_in_steps(
+                connection,
+                WritePhase::BeforeCounters,
+                Some(note),
+                changes,
+                |_| Ok(()),
+            )
         })
     }
 
-    /// Applies the writes and the counters in one transaction.
+    /// Applies the writes, the counters and the versions in one transaction. A version that the
+    /// server rejects is left out.
     fn commit_at_once(
         &self,
         connection: &mut ClientConnection,
+        mut versions: VersionSteps<'_>,
     ) -> Result<Option<RejectedChange>, CliError> {
         let scratches: Vec<String> = self
             .advance
             .iter()
             .map(|advance| advance.scratch(connection))
             .collect();
-        let (paths, mut requests): (Vec<&str>, Vec<Request<'_>>) =
-            self.writes(connection.chroot()).unzip();
-        let mut advanced = Vec::new();
+        let chroot = connection.chroot().to_owned();
+        let mut named: Vec<_> = self.writes(&chroot, WritePhase::BeforeCounters).collect();
+        let first_counter = named.len();
         for (advance, scratch) in self.advance.iter().zip(&scratches) {
-            requests.extend((0..advance.steps).flat_map(|_| sequence::step(scratch)));
-            advanced.resize(requests.len() - paths.len(), &advance.path);
+            let steps = (0..advance.steps).flat_map(|_| sequence::step(scratch));
+            named.extend(steps.map(|step| (&*advance.path, step)));
         }
-        let rejection = |(failed, code): (usize, Code)| match paths.get(failed) {
-            Some(path) => RejectedChange::of(&requests[failed], code, path),
-            None => RejectedChange::of_counter(code, advanced[failed - paths.len()].clone()),
-        };
-        Ok(connection.transaction(&requests)?.map(rejection))
+        let counters = first_counter..named.len();
+        named.extend(self.writes(&chroot, WritePhase::AfterCounters));
+        let (paths, writes): (Vec<&str>, Vec<Request<'_>>) = named.into_iter().unzip();
+
+        loop {
+            let (versioned, steps): (Vec<_>, Vec<_>) = versions.steps().unzip();
+            let (failed, code) = match connection.transaction(&[&writes[..], &steps].concat()) {
+                Ok(Some(failure)) => failure,
+                Ok(None) => break,
+                // This server's limit is below the default.
+                Err(CliError::TooLarge { .. }) if !versions.is_empty() => {
+                    versions.limit_to(0);
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            match paths.get(failed) {
+                None => versions.on_rejected(versioned[failed - paths.len()], code),
+                Some(&path) if counters.contains(&failed) => {
+                    return Ok(Some(RejectedChange::of_counter(code, path.into())));
+                }
+                Some(path) => return Ok(Some(RejectedChange::of(&writes[failed], code, path))),
+            }
+        }
+        versions.report();
+        Ok(None)
     }
 
     /// Commits the writes in order. Calls `on_commit` with the number of nodes in each transaction.
     fn commit_in_steps(
         &self,
         connection: &mut ClientConnection,
+        phase: WritePhase,
         note: Option<&Request<'_>>,
         acl_changes: &mut AclChanges<'_>,
         mut on_commit: impl FnMut(usize) -> Result<(), CliError>,
     ) -> Result<Option<RejectedChange>, CliError> {
         let chroot = connection.chroot().to_owned();
-        let mut writes = self.writes(&chroot);
-        for step in transactions(self.write_bytes(&chroot)) {
+        let mut writes = self.writes(&chroot, phase);
+        for step in transactions(self.write_bytes(&chroot, phase)) {
             let (paths, requests): (Vec<&str>, Vec<Request<'_>>) =
                 writes.by_ref().take(step.len()).unzip();
             acl_changes.on_send(&paths);
@@ -163,13 +219,18 @@ impl ChangePlan {
         Ok(None)
     }
 
-    fn write_bytes(&self, chroot: &str) -> impl Iterator<Item = usize> {
-        self.writes(chroot)
+    fn write_bytes(&self, chroot: &str, phase: WritePhase) -> impl Iterator<Item = usize> {
+        self.writes(chroot, phase)
             .map(|(_, request)| encoded_bytes(&request))
     }
 
     /// Builds the requests one by one, because a plan may have millions.
-    fn writes<'p>(&'p self, chroot: &str) -> impl Iterator<Item = NamedRequest<'p>> {
+    pub(super) fn writes<'p>(
+        &'p self,
+        chroot: &str,
+        phase: WritePhase,
+    ) -> impl Iterator<Item = NamedRequest<'p>> {
+        let is_early = phase == WritePhase::BeforeCounters;
         let full = move |entry: &SubtreeEntry| with_chroot(chroot, &entry.path);
         let parents = self.parents.iter().map(|path| {
             (
@@ -194,7 +255,9 @@ impl ChangePlan {
         let create = self
             .create
             .iter()
-            .map(move |entry| (&*entry.path, entry.create_request(full(entry))));
+            .enumerate()
+            .filter(move |(index, _)| self.late_creates.contains(index) != is_early)
+            .map(move |(_, entry)| (&*entry.path, entry.create_request(full(entry))));
         let set = self.set.iter().map(move |entry| {
             (
                 &*entry.path,
@@ -205,7 +268,8 @@ impl ChangePlan {
                 },
             )
         });
-        parents.chain(delete).chain(create).chain(set)
+        let first = parents.chain(delete).take_while(move |_| is_early);
+        first.chain(create).chain(set.take_while(move |_| is_early))
     }
 
     fn advance_counters(
@@ -241,7 +305,7 @@ fn is_sent_alone(requests: &[Request<'_>]) -> bool {
 
 /// Sends `requests` and `note` as one transaction. A request too large for that is sent alone,
 /// followed by the note.
-fn commit(
+pub(super) fn commit(
     connection: &mut ClientConnection,
     requests: &[Request<'_>],
     note: Option<&Request<'_>>,

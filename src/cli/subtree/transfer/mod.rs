@@ -9,26 +9,30 @@ mod execute;
 pub(crate) mod input;
 mod json_stream;
 mod order;
+mod pages;
 pub(crate) mod plan;
+mod quota_room;
+mod read;
 mod rejection;
 pub(crate) mod sequence;
 pub(super) mod trial;
+mod versions;
 mod write;
 
+pub(crate) use read::{Subtree, SubtreeMoment, read_subtree};
 pub(crate) use write::WriteOptions;
 
 use crate::connection::{ClientConnection, OwnedReply, WINDOW};
 use crate::error::CliError;
 use crate::path;
-use crate::subtree::acls::AclPool;
-use crate::subtree::walk::{SubtreeWalk, WalkedNode, typed_stat};
+use crate::subtree::walk::typed_stat;
 use falconer_runtime::logging::stderr_line;
 use falconer_tree::owner::NodeOwner;
-use falconer_wire::acl_text::EncodedAcl;
+use falconer_wire::acl_text::{EncodedAcl, check_unmasked};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::record::Stat;
-use falconer_wire::request::{AclList, CreateRequest, OPEN_ACL, Request, opcode};
+use falconer_wire::request::{AclList, CreateRequest, OPEN_ACL, Request};
 use falconer_wire::response::Response;
 use std::io::IsTerminal;
 
@@ -64,6 +68,14 @@ impl SubtreeEntry {
             version: -1,
             aversion: -1,
         }
+    }
+
+    /// `stat` belongs to the node's data, and `typed` has its type.
+    fn set_stats(&mut self, stat: &Stat, typed: &Stat) {
+        self.owner = NodeOwner::of(typed.ephemeral_owner);
+        self.next_sequence = Some(sequence::counter(typed));
+        self.version = stat.version;
+        self.aversion = stat.aversion;
     }
 
     fn acl_list(&self) -> AclList<'_> {
@@ -109,7 +121,11 @@ impl NodeParts {
 /// Returns true if the server identifies containers and TTL nodes. ZooKeeper and release 0.1.0 do
 /// not.
 pub(crate) fn reports_types(server: &ClientConnection) -> Result<bool, CliError> {
-    match server.knows(&typed_stat(path::ROOT.into())) {
+    implements(server, &typed_stat(path::ROOT.into()))
+}
+
+fn implements(server: &ClientConnection, request: &Request<'_>) -> Result<bool, CliError> {
+    match server.knows(request) {
         // Some implementations close the connection without a response.
         Err(CliError::Closed) => Ok(false),
         known => known,
@@ -123,75 +139,6 @@ pub(crate) fn warn_about_types() {
         stderr_line!(
             "the source does not report node types: any containers and TTL nodes are copied as persistent nodes"
         );
-    }
-}
-
-/// A subtree as read from a server. Paths are relative to its root, which is `/`.
-#[derive(Default)]
-pub(crate) struct Subtree {
-    /// In walk order.
-    pub entries: Vec<SubtreeEntry>,
-    pub ephemeral_count: usize,
-}
-
-impl Subtree {
-    /// Adds `root` and, if `recursive` is true, its descendants. After an error, it holds the nodes
-    /// that were read.
-    pub(crate) fn read(
-        &mut self,
-        from: &mut ClientConnection,
-        root: &str,
-        recursive: bool,
-        parts: NodeParts,
-    ) -> Result<(), CliError> {
-        let mut acls = AclPool::default();
-        read_subtree(from, root, recursive, parts, |mut entry| {
-            if entry.owner.is_session() {
-                self.ephemeral_count += 1;
-                return;
-            }
-            let relative = path::below(root, &entry.path).expect("a walk stays below its root");
-            entry.path = relative.into();
-            acls.share(&mut entry.acl);
-            self.entries.push(entry);
-        })
-    }
-}
-
-/// Calls `take` for `root` and, if `recursive` is true, for its descendants in walk order. An
-/// ephemeral node may lack its data and ACL.
-pub(crate) fn read_subtree(
-    from: &mut ClientConnection,
-    root: &str,
-    recursive: bool,
-    parts: NodeParts,
-    mut take: impl FnMut(SubtreeEntry),
-) -> Result<(), CliError> {
-    let mut walk = SubtreeWalk::from(root)
-        .without_system()
-        .down_to(if recursive { usize::MAX } else { 0 });
-    let owner_of = |node: &WalkedNode| NodeOwner::of(node.stat.ephemeral_owner);
-    loop {
-        let nodes = walk.next_nodes(from, READ_AT_ONCE)?;
-        if nodes.is_empty() {
-            return Ok(());
-        }
-        let lasting = nodes.iter().filter(|node| !owner_of(node).is_session());
-        let paths: Vec<&str> = lasting.map(|node| node.path.as_str()).collect();
-        let mut contents = read_nodes(from, &paths, parts)?.into_iter();
-        for node in nodes {
-            let owner = owner_of(&node);
-            if owner.is_session() {
-                take(SubtreeEntry {
-                    owner,
-                    ..SubtreeEntry::at(node.path)
-                });
-            } else if let Some((entry, _)) = contents.next().expect("one result per path") {
-                take(entry);
-            } else if node.depth == 0 {
-                return Err(CliError::refused(opcode::GET_DATA, Code::NO_NODE, root));
-            }
-        }
     }
 }
 
@@ -271,12 +218,8 @@ fn decode_node(
                 if acl_stat.is_some_and(|earlier| acl_identity(earlier) != acl_identity(stat)) {
                     return Ok(NodeRead::Torn);
                 }
-                let typed = typed.unwrap_or(stat);
                 entry.data = data.map(Into::into);
-                entry.owner = NodeOwner::of(typed.ephemeral_owner);
-                entry.next_sequence = Some(sequence::counter(&typed));
-                entry.version = stat.version;
-                entry.aversion = stat.aversion;
+                entry.set_stats(&stat, &typed.unwrap_or(stat));
                 return Ok(NodeRead::Whole(entry, stat));
             }
             _ => unreachable!("the response to one of the three requests"),
@@ -291,11 +234,7 @@ fn copyable_acl(
     list: &AclList<'_>,
     parts: NodeParts,
 ) -> Result<Option<EncodedAcl>, CliError> {
-    // The server replaces password hashes with `x` for clients that lack the admin permission.
-    if list
-        .iter()
-        .any(|entry| entry.scheme == "digest" && entry.id.ends_with(":x"))
-    {
+    if check_unmasked(list).is_err() {
         let mut what =
             format!("cannot read the full ACL of {path}: authenticate with the admin permission");
         if parts.is_acl_optional {

@@ -38,12 +38,23 @@ pub(crate) struct ChangePlan {
     pub advance: Vec<CounterAdvance>,
     /// ACL changes, which cannot be part of a transaction.
     pub protect: Vec<SubtreeEntry>,
+    /// Whether the new nodes get the data versions of their entries: see `versions`.
+    pub keeps_versions: bool,
+    /// The positions in `create` of the nodes that are created after the counters: see `quota_room`.
+    pub late_creates: HashSet<usize>,
 }
 
 impl ChangePlan {
     /// Returns the paths whose sequence counters are advanced.
     pub(super) fn advanced_paths(&self) -> HashSet<&str> {
         self.advance.iter().map(|advance| &*advance.path).collect()
+    }
+
+    /// Returns the positions of the creates that are among the first `count` writes.
+    pub(super) fn created_by(&self, count: usize) -> HashSet<usize> {
+        let count = count.saturating_sub(self.parents.len() + self.delete.len());
+        let early = (0..self.create.len()).filter(|index| !self.late_creates.contains(index));
+        early.take(count).collect()
     }
 
     pub(crate) fn is_empty(&self) -> bool {

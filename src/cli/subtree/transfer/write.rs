@@ -6,6 +6,7 @@ use super::{NodeParts, READ_AT_ONCE, SubtreeEntry, read_nodes, reports_types, st
 use crate::connection::{ClientConnection, WINDOW};
 use crate::error::CliError;
 use crate::path;
+use crate::subtree::clickhouse::check_not_clickhouse;
 use crate::subtree::parents::{AnonymousWriter, NewParents, ParentAcl};
 use crate::terminal::progress::NodeProgress;
 use clap::Args;
@@ -21,6 +22,10 @@ pub(crate) struct WriteOptions {
     /// Replace the data of existing nodes instead of failing.
     #[arg(long)]
     overwrite: bool,
+    /// Copy a tree of ClickHouse's, although its replicated tables depend on the versions and times
+    /// that a copy resets.
+    #[arg(long)]
+    reset_versions: bool,
     #[command(flatten)]
     parent_acl: ParentAcl,
     #[command(flatten)]
@@ -37,10 +42,12 @@ impl WriteOptions {
         mut entries: Vec<SubtreeEntry>,
     ) -> Result<(), CliError> {
         for entry in &mut entries {
+            if !self.reset_versions {
+                check_not_clickhouse(&entry.path)?;
+            }
             entry.path = path::join(root, &entry.path);
         }
         let (mut plan, mut counter_gaps) = self.plan(connection, entries)?;
-        check_same_acls(connection, &plan.set)?;
 
         let top_acl = plan.create.first().and_then(|top| top.acl.as_ref());
         let full_root = connection.full_path(root);
@@ -65,7 +72,7 @@ impl WriteOptions {
         } else {
             AnonymousWriter::OtherSession
         };
-        let total = plan.parents.len() + plan.create.len() + plan.set.len();
+        let total = plan.parents.len() + plan.create.len() + plan.set.len() + plan.protect.len();
         let mut progress = NodeProgress::new("written", total as u64);
         let done = parents.create_with(connection, anonymous, |session, parent_acl| {
             plan.parent_acl = Some(parent_acl);
@@ -98,18 +105,20 @@ impl WriteOptions {
         } else {
             (moved, entries)
         };
-        if !self.overwrite {
-            set.clear();
-        }
-        for entry in &mut set {
-            // The version of the source says nothing about the target.
-            entry.version = -1;
-        }
-        let plan = ChangePlan {
+        let mut plan = ChangePlan {
             create,
-            set,
             ..ChangePlan::default()
         };
+        if self.overwrite {
+            check_same_acls(connection, &set)?;
+            for entry in &mut set {
+                // The version of the source says nothing about the target.
+                entry.version = -1;
+            }
+            plan.set = set;
+        } else if let Some(root) = set.pop() {
+            plan_root(connection, root, &mut plan)?;
+        }
         Ok((plan, counter_gaps))
     }
 
@@ -131,11 +140,49 @@ impl WriteOptions {
                 &entry.path,
             ));
         }
-        if entry.acl.is_some() || entry.data.as_ref().is_some_and(|data| !data.is_empty()) {
-            stderr_line!("the data and the ACL of / are not copied, because it already exists");
-        }
         Ok(())
     }
+}
+
+/// Plans the data and the ACL of `/`, which exists. It takes them if it is the blank node of a
+/// chroot.
+fn plan_root(
+    connection: &mut ClientConnection,
+    wanted: SubtreeEntry,
+    plan: &mut ChangePlan,
+) -> Result<(), CliError> {
+    let has_data = |entry: &SubtreeEntry| entry.data.as_ref().is_some_and(|data| !data.is_empty());
+    if wanted.acl.is_none() && !has_data(&wanted) {
+        return Ok(());
+    }
+    // The ACL of the real root appoints the operators.
+    if connection.chroot().is_empty() {
+        stderr_line!("the data and the ACL of / are not copied, because it already exists");
+        return Ok(());
+    }
+    let conflict = || CliError::refused(opcode::CREATE, Code::NODE_EXISTS, path::ROOT);
+    let live = read_nodes(connection, &[path::ROOT], NodeParts::ACL)?.remove(0);
+    let (live, _) = live.ok_or_else(conflict)?;
+    let needs_data = has_data(&wanted) && wanted.data != live.data;
+    let needs_acl = wanted.acl.is_some() && wanted.acl != live.acl;
+    if (needs_data && has_data(&live)) || (needs_acl && live.acl.is_some()) {
+        return Err(conflict());
+    }
+    if needs_data {
+        plan.set.push(SubtreeEntry {
+            data: wanted.data,
+            version: live.version,
+            ..SubtreeEntry::at(path::ROOT.into())
+        });
+    }
+    if needs_acl {
+        plan.protect.push(SubtreeEntry {
+            acl: wanted.acl,
+            aversion: live.aversion,
+            ..SubtreeEntry::at(path::ROOT.into())
+        });
+    }
+    Ok(())
 }
 
 /// Returns for each entry whether the server already has it, and calls `on_existing` for those.

@@ -348,6 +348,9 @@ impl Pipeline {
         self.check_long_request();
         self.hold_or_release_open_batch(now);
         self.append(now);
+        let appended = self.journal.appended().zxid;
+        self.timeline
+            .waits_for_log(self.sequencer.last_ordered(), appended, now.us);
         if self.sequencer.zab().log_stalls_ms() > 0 {
             let assured_bytes = self.journal.assured_bytes() as usize;
             self.sequencer.commit_ahead_of_log(assured_bytes, now.ms);
@@ -363,6 +366,9 @@ impl Pipeline {
                 self.maintain_log(now);
             }
             self.check_integrity(now);
+            let indexed = self.tree.state_if_home();
+            self.sequencer
+                .plan_reaping(indexed, self.next_tick_ms, now.ms, now.wall_ms);
         }
     }
 
@@ -443,7 +449,7 @@ impl Pipeline {
     }
 
     fn tick_due_ms(&self) -> u64 {
-        self.next_tick_ms.min(self.sequencer.pause_end_ms())
+        self.next_tick_ms.min(self.sequencer.early_tick_ms())
     }
 
     fn tick(&mut self, now: ClockReading) {
@@ -562,6 +568,7 @@ impl Pipeline {
 
     fn begin_snapshot(&mut self, now: ClockReading) {
         self.journal.snapshot_started();
+        self.timeline.set_writing_snapshot(true);
         // A diverged server must find out before a peer fetches this snapshot.
         self.integrity.compare_soon();
         let keep_going = Arc::new(AtomicBool::new(true));

@@ -202,8 +202,10 @@ impl Pipeline {
                     .background_done(result, now.ms, &mut self.journal_effects)
             }
             TaskResult::SnapshotWritten(result) => {
+                self.timeline.set_writing_snapshot(false);
                 if let Some(writing) = self.writing.take() {
-                    self.timeline.snapshot(now.ms - writing.since_ms);
+                    let bytes = result.map_or(0, |pointer| pointer.bytes);
+                    self.timeline.snapshot(now.ms - writing.since_ms, bytes);
                     self.sequencer.pinned.on_snapshot_written();
                     if result.is_ok() {
                         self.integrity.on_snapshot_verified();
@@ -214,6 +216,7 @@ impl Pipeline {
                     .snapshot_written(result, now.ms, &mut self.journal_effects);
             }
             TaskResult::SnapshotCancelled => {
+                self.timeline.set_writing_snapshot(false);
                 if self
                     .writing
                     .take()

@@ -6,6 +6,7 @@ pub(super) mod ordering;
 pub(super) mod pacing;
 pub(super) mod pinned;
 pub(super) mod proposals;
+pub(super) mod reaping;
 pub(super) mod replacement;
 pub(super) mod responses;
 mod spares;

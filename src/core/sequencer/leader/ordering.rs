@@ -9,9 +9,8 @@ use crate::cost;
 use crate::handoff::message::{LocalSessionInfo, SequencerResponse, SubmitRequest, op};
 use crate::prepare::RequestContext;
 use crate::prepare::lookups::ShardLookups;
-use crate::sequencer::config::ReapConfig;
 use crate::sequencer::context::{Now, SequencerContext};
-use falconer_tree::{TreeState, TreeView, path};
+use falconer_tree::TreeView;
 use falconer_wire::code::Code;
 use falconer_wire::data_format;
 use falconer_wire::extension::opcode::{LEAD, REMOVE_RECURSIVE, REPLACE, TRY_REMOVE};
@@ -275,47 +274,6 @@ impl SequencerContext {
                     user: &ids.name(),
                 },
             );
-        }
-    }
-
-    /// Deletes due container and TTL nodes. Age and emptiness are rechecked against proposed
-    /// transactions.
-    pub(crate) fn reap(&mut self, state: &TreeState, wall_ms: i64) {
-        let ReapConfig {
-            interval_ms,
-            per_minute_max,
-            never_used_ms,
-        } = self.config.reap;
-        let most = (per_minute_max as u64 * interval_ms / 60_000).max(1) as usize;
-        let unused_before_ms = if never_used_ms > 0 {
-            wall_ms - never_used_ms
-        } else {
-            i64::MIN
-        };
-        let candidates = state
-            .idle_containers()
-            .chain(state.unused_containers(unused_before_ms))
-            .chain(state.expired_ttl(wall_ms));
-        let mut weight = 0;
-        for path in candidates.map(|node| node.path()) {
-            let zxid = self.next_zxid();
-            let no_ids = Identities::default();
-            if let Some(planned) = self.prepare.reap(
-                &RequestContext::new(state, 0, &no_ids, zxid, wall_ms),
-                &path,
-            ) {
-                self.propose(
-                    zxid,
-                    wall_ms,
-                    0,
-                    &Origin::default(),
-                    Op::Change(planned.change()),
-                );
-            }
-            weight += path::weight(&path) as usize;
-            if weight >= most {
-                return;
-            }
         }
     }
 

@@ -128,8 +128,7 @@ pub(crate) struct Consumer {
     pub progress_ms: u64,
     /// The position in the last message that had one.
     pub reported: Option<Zxid>,
-    /// The time of the last message, or of the request. It lags while a snapshot is taken too
-    /// slowly.
+    /// The time of the last message, or of the request.
     pub sent_ms: u64,
     pub is_idle: bool,
 }

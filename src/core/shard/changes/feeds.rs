@@ -30,10 +30,6 @@ use falconer_wire::request::Request;
 use falconer_wire::response;
 
 const PROGRESS_DEFAULT_MS: u64 = 1000;
-/// A snapshot holds an old version of the tree, so it ends if its consumer falls this far behind
-/// [`SNAPSHOT_BYTES_PER_MS_MIN`].
-const SNAPSHOT_STALL_MS: u64 = 60_000;
-const SNAPSHOT_BYTES_PER_MS_MIN: u64 = 100;
 /// Maximum number of nodes visited for one snapshot message.
 const SNAPSHOT_NODES_MAX: u64 = 1000;
 /// Enough for most messages, which are then not copied while they grow.
@@ -145,8 +141,9 @@ impl Readers {
             return self.fail_feed(cx, conn, error);
         }
         let consumer = Consumer {
-            snapshot: (params.start == FeedStart::Snapshot)
-                .then(|| SubtreeWalk::new(cx.state.clone(), paths.iter(), params.recursive)),
+            snapshot: (params.start == FeedStart::Snapshot).then(|| {
+                SubtreeWalk::new(cx.state.clone(), paths.iter(), params.recursive, cx.now_ms)
+            }),
             paths,
             filter,
             cursor,
@@ -208,7 +205,7 @@ impl Readers {
             if consumer.is_idle && consumer.is_progress_due(tip, cx.now_ms) {
                 self.queue.wake(Reader::Feed(id));
             } else if let Some(walk) = &consumer.snapshot
-                && (walk.view().is_recalled() || cx.now_ms >= consumer.sent_ms + SNAPSHOT_STALL_MS)
+                && walk.must_end(cx.now_ms)
             {
                 stalled.push(id);
             }
@@ -267,12 +264,10 @@ impl Readers {
         };
         *work += message.len() as u64 + acl_cache.compared() as u64 * cost::ACL_ENTRY;
         if !message.is_empty() {
-            let earned_ms = if consumer.snapshot.is_some() {
-                message.len() as u64 / SNAPSHOT_BYTES_PER_MS_MIN
-            } else {
-                cx.now_ms
-            };
-            consumer.sent_ms = cx.now_ms.min(consumer.sent_ms + earned_ms);
+            if let Some(walk) = &mut consumer.snapshot {
+                walk.on_sent(message.len(), cx.now_ms);
+            }
+            consumer.sent_ms = cx.now_ms;
             if consumer.credit_bytes < i64::MAX {
                 consumer.credit_bytes -= message.len() as i64 - 4;
             }
@@ -397,7 +392,7 @@ fn encode_snapshot(
     let mut is_wanted = false;
     while bytes < room
         && visited < SNAPSHOT_NODES_MAX
-        && let Some(step) = walk.step(|node| {
+        && let Some(step) = walk.step(|_, node| {
             bytes += CHANGE_BYTES + if omits_data { 0 } else { node.data_bytes() };
             let acl = view.acl(node.acl_id());
             is_wanted = (checks.is_wanted)(acl);

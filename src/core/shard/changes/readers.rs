@@ -15,6 +15,7 @@ use crate::shard::Shard;
 use crate::shard::actions::EVENT_FLUSHES_PER_ITERATION;
 use crate::shard::connection::conn::ClientConn;
 use crate::shard::context::ShardContext;
+use crate::shard::read::subtree_reads::SubtreeReads;
 use falconer_wire::limits::TURN_WORK_MAX;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -160,6 +161,8 @@ pub(crate) struct Readers {
     pub queue: ReaderQueue,
     pub consumers: Consumers,
     pub replays: Replays,
+    /// These run only on request, so they are never in the queue.
+    pub subtrees: SubtreeReads,
 }
 
 impl Readers {
@@ -168,6 +171,7 @@ impl Readers {
             queue: ReaderQueue::default(),
             consumers: Consumers::default(),
             replays: Replays::new(watch_replay),
+            subtrees: SubtreeReads::default(),
         }
     }
 
@@ -228,11 +232,13 @@ impl Readers {
             self.tick_consumers(cx);
         }
         self.replays.tick(cx, delivery, &self.queue);
+        self.subtrees.tick(cx.now_ms);
     }
 
     pub(crate) fn on_conn_closed(&mut self, cx: &ShardContext, id: ConnId) {
         self.end_feed(cx, id);
         self.end_replay(id);
+        self.subtrees.on_conn_closed(id);
     }
 }
 

@@ -117,6 +117,10 @@ pub struct SubmittedRequest {
     pub xid: i32,
     pub opcode: i32,
     pub at_us: u64,
+    /// How long the shard has held it back.
+    pub admission_us: u32,
+    /// The size of its record.
+    pub bytes: u32,
     /// Number of held bytes that form the response body (sync echoes its path).
     pub echo_bytes: usize,
     /// The request's cost: see `cost`.

@@ -8,8 +8,11 @@ use falconer_wire::limits;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ShardLimits {
     /// Size of one request of an open session. A larger one is rejected, and its connection closed
-    /// unless it is a multi.
+    /// unless it is a multi: see `large_multis`.
     pub frame_bytes_max: usize,
+    /// ZooKeeper servers may follow this ensemble. They cannot read the transaction of a multi above
+    /// `frame_bytes_max`.
+    pub has_zookeeper_followers: bool,
     /// The same limit for setWatches and setWatches2, if it is higher. A multi above it also closes
     /// its connection.
     pub set_watches_bytes_max: usize,
@@ -50,12 +53,13 @@ pub struct ShardLimits {
 }
 
 impl ShardLimits {
-    /// Returns the limit on the results of a multiRead. It follows the request limit as far as the
-    /// memory for responses allows.
+    /// Returns the limit on the results of a multiRead. It is that of a list, or follows the request
+    /// limit, as far as the memory for responses allows.
     pub(crate) fn multi_read_bytes_max(&self) -> usize {
         const FRAMES: usize = limits::MULTI_READ_BYTES_MAX / limits::FRAME_BYTES_MAX;
         self.frame_bytes_max
             .saturating_mul(FRAMES)
+            .max(limits::GATHERED_BYTES_MAX)
             .min(self.queued_bytes_max / 2)
             .max(limits::MULTI_READ_BYTES_MAX)
     }
@@ -85,6 +89,7 @@ impl Default for ShardLimits {
     fn default() -> ShardLimits {
         ShardLimits {
             frame_bytes_max: limits::FRAME_BYTES_MAX,
+            has_zookeeper_followers: false,
             set_watches_bytes_max: limits::SET_WATCHES_BYTES_MAX,
             requests_per_connection_max: limits::PENDING_REQUESTS_MAX,
             held_bytes_max: limits::HELD_BYTES_MAX,

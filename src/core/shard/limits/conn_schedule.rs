@@ -24,6 +24,8 @@ pub(crate) struct ConnSchedule {
 struct NextRequest {
     /// It has already been charged to the rate limits.
     is_rated: bool,
+    /// It is a multi above the request limit, and has been found to be executable.
+    is_size_accepted: bool,
     /// The cost of a write, or 0 if it has not been computed.
     cost: u64,
     /// Since when it has found the pipeline full.
@@ -113,6 +115,14 @@ impl ConnSchedule {
 
     pub(crate) fn on_rated(&mut self) {
         self.next.is_rated = true;
+    }
+
+    pub(crate) fn is_size_accepted(&self) -> bool {
+        self.next.is_size_accepted
+    }
+
+    pub(crate) fn on_size_accepted(&mut self) {
+        self.next.is_size_accepted = true;
     }
 
     pub(crate) fn next_cost(&self) -> u64 {

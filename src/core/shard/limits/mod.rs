@@ -16,6 +16,7 @@ pub(super) mod client_limit;
 pub(super) mod conn_schedule;
 pub(super) mod eviction;
 mod freed_memory;
+mod large_multis;
 pub(super) mod large_requests;
 pub(super) mod memory_gate;
 pub(super) mod memory_levels;

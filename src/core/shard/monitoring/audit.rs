@@ -487,15 +487,17 @@ fn type_field(mode: CreateMode) -> &'static str {
     }
 }
 
-/// Formats an ACL as ZooKeeper does, without separators between entries. A `digest` identity is
-/// reduced to its user name.
+/// Formats an ACL as ZooKeeper does, without separators between entries. The ACL is as the client
+/// sent it, so an id may be `USER:PASSWORD` under any scheme.
 fn format_acl(acl: &AclList<'_>) -> String {
     let mut text = String::new();
     for entry in acl.iter() {
-        let id = if entry.scheme == "digest" {
-            shown_user(entry.id)
-        } else {
-            entry.id
+        let id = match entry.scheme {
+            // The server ignores this id.
+            "auth" => "",
+            // A colon is part of these ids.
+            "ip" | "x509" => entry.id,
+            _ => shown_user(entry.id),
         };
         write!(text, "{}:{}:", entry.scheme, id).expect("writing to a String cannot fail");
         text.extend(
@@ -521,6 +523,16 @@ mod tests {
             let expected = if c.is_control() { &start } else { &text };
             assert_eq!(strip_controls(&text), expected.as_str());
         }
+    }
+
+    #[test]
+    fn an_acl_shows_no_password() {
+        let typed = "auth:ann:pw:r,auth:pw:r,Digest:ann:pw:r,sasl:ann:pw:r,ip:::1:r";
+        let acl = falconer_wire::acl_text::encoded(typed).unwrap();
+        assert_eq!(
+            format_acl(&acl.list()),
+            "auth::rauth::rDigest:ann:rsasl:ann:rip:::1:r"
+        );
     }
 
     #[test]

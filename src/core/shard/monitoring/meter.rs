@@ -6,7 +6,7 @@
 //! recorded once.
 
 use crate::handoff::committed::BatchTimes;
-use crate::timing::{LatencyHistogram, WriteStage};
+use crate::timing::{LatencyHistogram, QueueParts, WriteStage};
 use falconer_wire::operation::Operation;
 
 /// Whether requests are counted, timed and sampled. False only in the build that measures this
@@ -26,12 +26,22 @@ pub struct LatencyMeter {
     late: LateResponses,
     /// Write latencies, indexed by stage.
     stages: [LatencyHistogram; WriteStage::ALL.len()],
-    /// The queue time of the last writes of the batch being applied, and their number. Writes that
-    /// arrive together share it.
-    queued: (u64, u64),
+    /// The parts of their queue time, in the order of [`QueueParts::NAMES`].
+    queue_parts: [LatencyHistogram; QueueParts::NAMES.len()],
+    queued: QueuedWrites,
     /// Writes completed in the batch being applied, and in all batches of this loop iteration.
     in_batch: u32,
     in_iteration: u32,
+}
+
+/// The last writes of the batch being applied. Writes that arrive together share their times.
+#[derive(Clone, Copy, Default, Debug)]
+struct QueuedWrites {
+    at_us: u64,
+    admission_us: u32,
+    queue_us: u64,
+    batch_wait_us: u64,
+    count: u64,
 }
 
 #[derive(Clone, Copy, Default, Debug)]
@@ -71,20 +81,41 @@ impl LatencyMeter {
         }
     }
 
-    /// Records a completed write that waited `queue_us` to enter a batch.
-    pub(crate) fn written(&mut self, queue_us: u64) {
-        if COUNTS {
-            if self.queued.0 != queue_us {
-                self.record_queued();
-            }
-            self.queued = (queue_us, self.queued.1 + 1);
-            self.in_batch += 1;
+    /// Records a completed write that arrived at `at_us`.
+    #[inline]
+    pub(crate) fn written(&mut self, at_us: u64, admission_us: u32, batch: &BatchTimes) {
+        if !COUNTS {
+            return;
         }
+        let last = &self.queued;
+        if last.count == 0 || (last.at_us, last.admission_us) != (at_us, admission_us) {
+            self.record_queued();
+            self.queued = QueuedWrites {
+                at_us,
+                admission_us,
+                queue_us: batch.ordered_us.saturating_sub(at_us),
+                batch_wait_us: batch.log_wait_us,
+                count: 0,
+            };
+        }
+        self.queued.count += 1;
+        self.in_batch += 1;
     }
 
     fn record_queued(&mut self) {
-        let (queue_us, count) = std::mem::take(&mut self.queued);
-        self.stages[WriteStage::Queue as usize].record_n(queue_us, count);
+        let writes = std::mem::take(&mut self.queued);
+        if writes.count == 0 {
+            return;
+        }
+        self.stages[WriteStage::Queue as usize].record_n(writes.queue_us, writes.count);
+        let parts = QueueParts::of(
+            writes.queue_us,
+            writes.admission_us.into(),
+            writes.batch_wait_us,
+        );
+        for (times, us) in self.queue_parts.iter_mut().zip(parts.all_us()) {
+            times.record_n(us, writes.count);
+        }
     }
 
     /// Records the stages shared by the batch's writes, which completed in the loop iteration that
@@ -144,6 +175,11 @@ impl LatencyMeter {
     pub fn stages(&self) -> &[LatencyHistogram; WriteStage::ALL.len()] {
         &self.stages
     }
+
+    /// Returns the parts of the queue time, in the order of [`QueueParts::NAMES`].
+    pub fn queue_parts(&self) -> &[LatencyHistogram; QueueParts::NAMES.len()] {
+        &self.queue_parts
+    }
 }
 
 #[cfg(test)]
@@ -171,11 +207,12 @@ mod tests {
         let batch = BatchTimes {
             zxid: Zxid(1),
             ordered_us: 100,
+            log_wait_us: 4,
             durable_us: 130,
             committed_us: 180,
         };
-        for queue_us in [5, 7] {
-            meter.written(queue_us);
+        for (at_us, admission_us) in [(95, 2), (93, 0)] {
+            meter.written(at_us, admission_us, &batch);
         }
         meter.passed(&batch, 181);
         // This batch has no writes from this shard.
@@ -186,6 +223,8 @@ mod tests {
             WriteStage::ALL.map(|stage| meter.stages()[stage as usize].sum_us()),
             [12, 60, 100, 2, 40]
         );
+        let parts = meter.queue_parts().each_ref().map(LatencyHistogram::sum_us);
+        assert_eq!(parts, [2, 3, 7]);
         assert!(meter.stages().iter().all(|times| times.count() == 2) && !meter.has_unsent());
     }
 

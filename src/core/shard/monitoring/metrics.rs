@@ -3,6 +3,7 @@
 use super::counters::ShardCounters;
 use super::meter::{COUNTS, LatencyMeter};
 use super::sampler::{RequestSample, RequestSampler, SlowRequest, path_of, shortened};
+use super::slow_clients::{SlowClient, SlowClientTable, SlowClients};
 use crate::acl::identities::Identities;
 use crate::cost::REQUEST;
 use crate::handoff::committed::BatchTimes;
@@ -49,12 +50,26 @@ impl ShardReport {
     }
 }
 
+/// A read that has been served, or another request that the shard has executed.
+pub(crate) struct ServedRequest<'a> {
+    pub ids: &'a Identities,
+    pub frame: &'a [u8],
+    pub reply_bytes: usize,
+    /// Its cost, excluding that of receiving it.
+    pub work: u64,
+    /// When it arrived, and when the shard began to serve it.
+    pub at_us: u64,
+    pub begun_us: u64,
+}
+
 #[derive(Default)]
 pub(crate) struct ShardMetrics {
     /// The counters. The gauges come from the connection table and stay 0 here.
     pub stats: ShardReport,
     pub meter: LatencyMeter,
     sampler: RequestSampler,
+    slow_request_us: u64,
+    slow_clients: SlowClientTable,
     limit_log: LimitLogThrottle,
     /// The zxid of the last client that was ahead of this server, and when it was rejected.
     future_client: Option<(Zxid, u64)>,
@@ -63,21 +78,33 @@ pub(crate) struct ShardMetrics {
 }
 
 impl ShardMetrics {
+    pub(crate) fn new(slow_request_us: u64) -> ShardMetrics {
+        ShardMetrics {
+            slow_request_us,
+            ..ShardMetrics::default()
+        }
+    }
+
     pub(crate) fn begin_iteration(&mut self, now_us: u64) {
         self.now_us = now_us;
     }
 
     pub(crate) fn has_unsent_responses(&self) -> bool {
-        self.meter.has_unsent() || self.sampler.is_open()
+        self.meter.has_unsent() || self.sampler.is_open() || self.slow_clients.has_unsent()
     }
 
     pub(crate) fn end_iteration(&mut self, now_us: u64) {
         self.meter.sent(now_us.saturating_sub(self.now_us));
         self.sampler.sent(now_us);
+        self.slow_clients.on_sent(now_us);
     }
 
     pub(crate) fn take_samples(&mut self) -> (Vec<RequestSample>, Vec<SlowRequest>) {
         self.sampler.drain()
+    }
+
+    pub(crate) fn take_slow_clients(&mut self) -> SlowClients {
+        self.slow_clients.take(self.now_us)
     }
 
     pub(crate) fn on_future_client(&mut self, zxid: Zxid, now_ms: u64) {
@@ -119,59 +146,67 @@ impl ShardMetrics {
         self.limit_log.log(limit, peer, self.now_us / 1000, message);
     }
 
-    /// Offers a completed read or submitted write to the sampler. `at_us`: its arrival time.
-    /// `work`: its cost, excluding that of receiving it.
+    /// Offers a submitted write or a login to the sampler. `work`: its cost, excluding that of
+    /// receiving it.
     #[inline]
-    pub(crate) fn sample(
-        &mut self,
-        conn: &ClientConn,
-        ids: &Identities,
-        frame: &[u8],
-        reply_bytes: usize,
-        work: u64,
-        at_us: u64,
-    ) {
-        let work = REQUEST + frame.len() as u64 + work;
+    pub(crate) fn sample(&mut self, conn: &ClientConn, frame: &[u8], work: u64) {
+        let request = ServedRequest {
+            ids: &conn.ids,
+            frame,
+            reply_bytes: 0,
+            work,
+            at_us: self.now_us,
+            begun_us: self.now_us,
+        };
+        self.sample_read(conn, request);
+    }
+
+    /// Offers a read to the sampler, and reports it if it was slow.
+    #[inline(always)]
+    pub(crate) fn sample_read(&mut self, conn: &ClientConn, read: ServedRequest<'_>) {
+        let work = REQUEST + read.frame.len() as u64 + read.work;
         if COUNTS && !self.sampler.skips(work) {
-            self.record_sample(conn, ids, frame, reply_bytes, work, at_us);
+            self.record_sample(conn, &read, work);
+        }
+        if self.now_us.saturating_sub(read.at_us) >= self.slow_request_us {
+            self.report_slow_read(conn, &read, work);
         }
     }
 
     #[cold]
-    fn record_sample(
-        &mut self,
-        conn: &ClientConn,
-        ids: &Identities,
-        frame: &[u8],
-        reply_bytes: usize,
-        work: u64,
-        at_us: u64,
-    ) {
-        let Some((_, op, body)) = split_header(frame) else {
-            unreachable!("header was already parsed")
-        };
-        let operation = Operation::of(op);
+    fn record_sample(&mut self, conn: &ClientConn, read: &ServedRequest<'_>, work: u64) {
+        let (operation, body) = read.operation_and_body();
         if let Some(weight) = self.sampler.weigh(work) {
             self.sampler.take(RequestSample {
                 weight,
                 address: conn.peer.ip(),
                 session: conn.session.id(),
-                identity: shortened(&ids.name()),
+                identity: shortened(&read.ids.name()),
                 operation,
                 path: path_of(operation, body),
-                bytes: 4 + frame.len() + reply_bytes,
+                bytes: read.bytes(),
                 work,
             });
         }
         if !operation.is_write() && self.sampler.is_expensive(work) {
-            self.sampler.keep(self.slow_request(
-                conn,
-                operation,
-                path_of(operation, body),
-                at_us,
-                work,
-            ));
+            self.sampler.keep(read.described(conn, work));
         }
+    }
+
+    #[cold]
+    fn report_slow_read(&mut self, conn: &ClientConn, read: &ServedRequest<'_>, work: u64) {
+        // A ping waits only behind a request that is reported itself.
+        if read.operation_and_body().0 == Operation::Ping {
+            return;
+        }
+        let client = (conn.session.id(), conn.peer.ip());
+        self.slow_clients
+            .add(client, self.now_us - read.at_us, || SlowClient {
+                slowest: read.described(conn, work),
+                identity: shortened(&read.ids.name()),
+                bytes: read.bytes(),
+                count: 1,
+            });
     }
 
     /// Keeps a completed write if it is among the slowest. `path` is only called then.
@@ -187,41 +222,32 @@ impl ShardMetrics {
             .sampler
             .is_slow(self.now_us.saturating_sub(write.at_us))
         {
-            let request = self.slow_request(
-                conn,
-                Operation::of(write.opcode),
-                shortened(path()),
-                write.at_us,
-                write.cost,
-            );
-            self.sampler.keep(SlowRequest {
-                batch: batch.copied(),
-                ..request
-            });
+            self.sampler
+                .keep(describe_write(conn, write, batch, path(), self.now_us));
         }
+        self.report_if_slow(conn, write, batch, path);
     }
 
-    fn slow_request(
-        &self,
+    #[inline]
+    pub(crate) fn report_if_slow<'a>(
+        &mut self,
         conn: &ClientConn,
-        operation: Operation,
-        path: String,
-        came_us: u64,
-        work: u64,
-    ) -> SlowRequest {
-        let address = conn.peer.ip();
-        let session = conn.session.id();
-        SlowRequest {
-            came_us,
-            batch: None,
-            turn_us: self.now_us,
-            left_us: 0,
-            work,
-            address,
-            session,
-            operation,
-            path,
+        write: &SubmittedRequest,
+        batch: Option<&BatchTimes>,
+        path: impl Fn() -> &'a str,
+    ) {
+        let now_us = self.now_us;
+        let latency_us = now_us.saturating_sub(write.at_us);
+        if latency_us < self.slow_request_us {
+            return;
         }
+        let client = (conn.session.id(), conn.peer.ip());
+        self.slow_clients.add(client, latency_us, || SlowClient {
+            slowest: describe_write(conn, write, batch, path(), now_us),
+            identity: shortened(&conn.ids.name()),
+            bytes: write.bytes as usize,
+            count: 1,
+        });
     }
 
     pub(crate) fn on_received(&mut self, requests: u64, bytes: usize) {
@@ -280,5 +306,56 @@ impl ShardMetrics {
         conn_stats.answers.late(latency_us / 1000);
         self.stats.answers.late(latency_us / 1000);
         self.meter.count_late(op, latency_us);
+    }
+}
+
+impl ServedRequest<'_> {
+    fn operation_and_body(&self) -> (Operation, &[u8]) {
+        let Some((_, op, body)) = split_header(self.frame) else {
+            unreachable!("header was already parsed")
+        };
+        (Operation::of(op), body)
+    }
+
+    fn bytes(&self) -> usize {
+        4 + self.frame.len() + self.reply_bytes
+    }
+
+    fn described(&self, conn: &ClientConn, work: u64) -> SlowRequest {
+        let (operation, body) = self.operation_and_body();
+        SlowRequest {
+            came_us: self.at_us,
+            admission_us: 0,
+            batch: None,
+            turn_us: self.begun_us,
+            left_us: 0,
+            work,
+            address: conn.peer.ip(),
+            session: conn.session.id(),
+            operation,
+            path: path_of(operation, body),
+        }
+    }
+}
+
+#[cold]
+fn describe_write(
+    conn: &ClientConn,
+    write: &SubmittedRequest,
+    batch: Option<&BatchTimes>,
+    path: &str,
+    turn_us: u64,
+) -> SlowRequest {
+    SlowRequest {
+        came_us: write.at_us,
+        admission_us: write.admission_us.into(),
+        batch: batch.copied(),
+        turn_us,
+        left_us: 0,
+        work: write.cost,
+        address: conn.peer.ip(),
+        session: conn.session.id(),
+        operation: Operation::of(write.opcode),
+        path: shortened(path),
     }
 }

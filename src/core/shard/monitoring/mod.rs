@@ -6,3 +6,4 @@ pub(super) mod counters;
 pub mod meter;
 pub(super) mod metrics;
 pub mod sampler;
+pub mod slow_clients;

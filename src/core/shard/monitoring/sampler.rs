@@ -44,11 +44,13 @@ pub struct RequestSample {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SlowRequest {
     pub came_us: u64,
+    /// How long the shard has held a write back.
+    pub admission_us: u64,
     /// For a write, the timestamps of its batch if known.
     pub batch: Option<BatchTimes>,
-    /// Start of the loop iteration in which it completed.
+    /// Start of the loop iteration in which it completed, or in which a long read began.
     pub turn_us: u64,
-    /// End of that iteration, when the response was sent; 0 until then.
+    /// When the response was sent; 0 until then.
     pub left_us: u64,
     /// The request's cost: see `cost`.
     pub work: u64,
@@ -365,6 +367,7 @@ mod tests {
         let path = String::new();
         SlowRequest {
             came_us: 50,
+            admission_us: 0,
             batch: None,
             turn_us,
             left_us: 0,

@@ -70,13 +70,7 @@ impl ReadContext<'_> {
                 return self.check_not_exists(path, *version);
             }
             ExtensionRequest::TypedStat { path } => {
-                let node = self.readable(path)?;
-                let (stat, _, owner) = node.stat_with_internals();
-                Stat {
-                    ephemeral_owner: owner,
-                    ..stat
-                }
-                .encode(out);
+                typed_stat(self.readable(path)?).encode(out);
                 return Ok(());
             }
             ExtensionRequest::CheckStat {
@@ -212,6 +206,15 @@ impl ReadContext<'_> {
         jute::write_bool(out, more);
         node.stat().encode(out);
         Ok(())
+    }
+}
+
+/// Returns a Stat with the stored owner, which identifies containers and TTL nodes.
+pub(super) fn typed_stat(node: NodeRef<'_>) -> Stat {
+    let (stat, _, owner) = node.stat_with_internals();
+    Stat {
+        ephemeral_owner: owner,
+        ..stat
     }
 }
 

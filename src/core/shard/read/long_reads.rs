@@ -6,7 +6,7 @@
 //! order is that of fair queuing: a read passes costlier ones of other connections, but only a
 //! bounded amount of later work passes it.
 
-use super::reads::{ReadCache, ReadContext};
+use super::reads::{AfterRead, ReadCache, ReadContext};
 use crate::acl::identities::Identities;
 use crate::conn_id::ConnId;
 use crate::cost;
@@ -39,6 +39,7 @@ pub struct LongReply {
     pub(crate) bytes: Vec<u8>,
     pub(crate) work: u64,
     pub(crate) denied: DeniedReads,
+    pub(crate) after: AfterRead,
 }
 
 impl LongRead {
@@ -58,13 +59,14 @@ impl LongRead {
         };
         let mut bytes = Vec::new();
         let mut denied = DeniedReads::new(self.config.audit.is_some());
-        reads.serve(&self.keeper, xid, op, body, &mut bytes, &mut denied);
+        let after = reads.serve(&self.keeper, xid, op, body, &mut bytes, &mut denied);
         // An error may have replaced megabytes of partial response.
         bytes.shrink_to_fit();
         LongReply {
             work: reads.work(bytes.len()),
             bytes,
             denied,
+            after,
         }
     }
 }
@@ -74,6 +76,8 @@ pub(crate) struct LongReadRequest {
     pub frame: Arc<[u8]>,
     pub ids: Rc<Identities>,
     pub at_us: u64,
+    /// When the shard handed it on.
+    pub begun_us: u64,
 }
 
 struct WaitingRead {
@@ -101,7 +105,7 @@ impl LongReads {
         conn: &mut ClientConn,
         frame: &[u8],
         ids: Rc<Identities>,
-        at_us: u64,
+        (at_us, begun_us): (u64, u64),
         view: Arc<TreeView>,
     ) {
         let Some((_, op, body)) = split_header(frame) else {
@@ -126,6 +130,7 @@ impl LongReads {
             frame: frame.into(),
             ids,
             at_us,
+            begun_us,
         };
         self.waiting.insert(
             (previous.max(self.started_work) + work, self.arrivals),

@@ -5,3 +5,4 @@ pub(super) mod extension_reads;
 pub(super) mod long_reads;
 pub mod reads;
 pub(super) mod serve;
+pub(super) mod subtree_reads;

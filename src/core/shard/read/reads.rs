@@ -119,6 +119,9 @@ pub(crate) enum AfterRead {
     /// Still open, with no response yet, because the read costs more than `work_max`. The requested
     /// watch is set.
     TooLong,
+    /// The results of a multiRead exceed their limit. The caller closes the connection without a
+    /// response, so that the client sends the reads singly.
+    TooLarge,
 }
 
 /// An exceeded watch limit.
@@ -133,6 +136,8 @@ pub(crate) type ReadResult = Result<(), Code>;
 /// Internal code that propagates [`AfterRead::TooLong`] up the call stack. It is never sent to a
 /// client.
 pub(crate) const TOO_LONG: Code = Code::RUNTIME_INCONSISTENCY;
+/// The same for [`AfterRead::TooLarge`]. Clients use it for a lost connection.
+const TOO_LARGE: Code = Code(-4);
 
 impl<'a> ReadContext<'a> {
     /// Creates a context without a connection, a session or a work limit.
@@ -222,6 +227,10 @@ impl<'a> ReadContext<'a> {
                     self.watches.add(path, self.conn, WatchKind::Child);
                 }
                 return AfterRead::TooLong;
+            }
+            Err(TOO_LARGE) => {
+                out.truncate(mark);
+                return AfterRead::TooLarge;
             }
             Err(code) => {
                 if code == Code::NO_AUTH {
@@ -419,7 +428,11 @@ impl<'a> ReadContext<'a> {
 
     /// Returns a node's data and Stat as clients see them. Until the ensemble has a logged
     /// membership, each server reports its configured one.
-    fn visible_data<'n>(&'n self, path: &str, node: NodeRef<'n>) -> (Option<&'n [u8]>, Stat) {
+    pub(super) fn visible_data<'n>(
+        &'n self,
+        path: &str,
+        node: NodeRef<'n>,
+    ) -> (Option<&'n [u8]>, Stat) {
         if path != path::CONFIG || self.membership.is_empty() || self.state.members().is_some() {
             return (node.data(), node.stat());
         }
@@ -484,10 +497,17 @@ impl<'a> ReadContext<'a> {
 
     fn get_acl(&self, path: &str, out: &mut Vec<u8>) -> ReadResult {
         let node = self.find(path).ok_or(Code::NO_NODE)?;
-        let acl = self.state.acl(node.acl_id());
         if !self.permits(node.acl_id(), perm::READ | perm::ADMIN) {
             return Err(Code::NO_AUTH);
         }
+        self.encode_acl(path, node, out);
+        node.stat().encode(out);
+        Ok(())
+    }
+
+    /// Appends a node's ACL as this client may see it.
+    pub(super) fn encode_acl(&self, path: &str, node: NodeRef<'_>, out: &mut Vec<u8>) {
+        let acl = self.state.acl(node.acl_id());
         let is_admin = self.permits(node.acl_id(), perm::ADMIN);
         let joined = matches!(path, "" | path::ROOT).then(|| root_acl::as_requested(acl));
         let acl = joined.as_deref().unwrap_or(acl);
@@ -501,13 +521,11 @@ impl<'a> ReadContext<'a> {
                 jute::write_string(out, &entry.id)
             }
         }
-        node.stat().encode(out);
-        Ok(())
     }
 
     /// Serves a multiRead. Every operation gets its own result, and watch flags are ignored as in
-    /// ZooKeeper. A result that would make the response too long becomes an error. Work that is
-    /// discarded or not visible in the response has the same limit.
+    /// ZooKeeper. If the response would be too long, only a Keeper client gets the excess as errors. Work
+    /// that is discarded or not visible in the response has the same limit.
     pub(crate) fn multi_read<'r>(
         &mut self,
         keeper: &KeeperProfile,
@@ -538,6 +556,7 @@ impl<'a> ReadContext<'a> {
             response::multi_header(out, kind, false, Code::OK.0);
             let record_start = out.len();
             let result = match &op {
+                _ if !fits && !self.of_keeper => return Err(TOO_LARGE),
                 _ if !fits => Err(Code::BAD_ARGUMENTS),
                 Request::GetData { path, .. } => self.get_data(keeper, path, false, out),
                 Request::GetChildren { path, .. } => self.get_children(path, false, false, out),
@@ -564,6 +583,9 @@ impl<'a> ReadContext<'a> {
                 denied.push(op.opcode(), op.path().unwrap_or_default());
             }
             let fits = out.len() - mark <= bytes_max;
+            if !fits && !self.of_keeper {
+                return Err(TOO_LARGE);
+            }
             if let Err(code) = result.and(if fits {
                 Ok(())
             } else {

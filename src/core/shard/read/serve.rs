@@ -4,6 +4,7 @@
 
 use super::long_reads::{LongRead, LongReply};
 use super::reads::{AfterRead, WatchLimit};
+use super::subtree_reads::PageCall;
 use crate::acl::identities::Identities;
 use crate::cost;
 use crate::handoff::message::op::BARRIER;
@@ -18,7 +19,9 @@ use crate::shard::limits::client_limit::ClientLimit;
 use crate::shard::limits::large_requests::LARGE_BYTES;
 use crate::shard::limits::scheduler::WaitReason;
 use crate::shard::monitoring::audit::DeniedReads;
+use crate::shard::monitoring::metrics::ServedRequest;
 use falconer_wire::code::Code;
+use falconer_wire::extension::opcode::SUBTREE_PAGE;
 use falconer_wire::feed::{self, FeedSelection};
 use falconer_wire::limits::{SMALL_SHARE, TURN_WORK_MAX};
 use falconer_wire::record::xid as xids;
@@ -214,7 +217,10 @@ impl LocalReads<'_> {
         let Some((xid, op, body)) = split_header(frame) else {
             unreachable!("a held frame has its header")
         };
-        if (feed::opcode::FEED..=feed::opcode::FEED_SELECT).contains(&op) {
+        if (feed::opcode::FEED..=SUBTREE_PAGE).contains(&op) {
+            if op == SUBTREE_PAGE {
+                return self.serve_subtree_page(conn, frame, ids, at_us);
+            }
             return self.readers.serve_feed_request(
                 self.cx,
                 self.delivery.watches_mut(),
@@ -248,13 +254,63 @@ impl LocalReads<'_> {
             AfterRead::Open => {}
             AfterRead::TooLong => {
                 self.cx.scheduler.charge(conn, self.cx.config.read_work_max);
-                self.cx
-                    .long_reads
-                    .push(conn, frame, ids.clone(), at_us, self.cx.state.clone());
+                self.cx.long_reads.push(
+                    conn,
+                    frame,
+                    ids.clone(),
+                    (at_us, self.cx.now_us),
+                    self.cx.state.clone(),
+                );
             }
+            AfterRead::TooLarge => self.cx.close_at_multi_read_limit(conn),
             AfterRead::Close => self.cx.close(conn),
             AfterRead::TooManyWatches(limit) => self.cx.on_watches_rejected(conn, op, limit),
         }
+    }
+
+    #[cold]
+    fn serve_subtree_page(
+        &mut self,
+        conn: &mut ClientConn,
+        frame: &[u8],
+        ids: &Identities,
+        at_us: u64,
+    ) {
+        let Some((xid, _, body)) = split_header(frame) else {
+            unreachable!("header was already parsed")
+        };
+        let mut denied = DeniedReads::new(self.cx.audit.is_enabled());
+        let call = PageCall {
+            conn: conn.id,
+            ids,
+            body,
+            denied: &mut denied,
+        };
+        let zxid = self.cx.state.applied();
+        let out = &mut conn.output.frames;
+        let mark = response::begin_reply(out, xid, zxid, Code::OK);
+        let watches = self.delivery.watches_mut();
+        let page = self
+            .readers
+            .subtrees
+            .encode_page(self.cx, watches, call, out);
+        match page {
+            Ok(_) => response::end_frame(out, mark),
+            Err(code) => {
+                out.truncate(mark);
+                response::reply(out, xid, zxid, code);
+            }
+        }
+
+        let reply_bytes = out.len() - mark;
+        if reply_bytes > LARGE_BYTES {
+            conn.output.move_to_backlog();
+        }
+        let work = page.unwrap_or(cost::REQUEST);
+        self.cx.scheduler.charge(conn, work);
+        self.cx.audit.on_denied_reads(conn, denied);
+        self.cx
+            .record_read(conn, frame, ids, at_us, reply_bytes, work);
     }
 
     /// Serves held requests up to the next submitted one. They must run now so that they do not
@@ -318,15 +374,19 @@ impl Shard {
         self.with_conn(request.conn, |shard, conn| {
             conn.memory_wait.on_long_reply();
             shard.cx.audit.on_denied_reads(conn, reply.denied);
+            if conn.phase != ConnPhase::Closing && reply.after == AfterRead::TooLarge {
+                shard.cx.close_at_multi_read_limit(conn);
+            }
             if conn.phase != ConnPhase::Closing && !shard.cx.close_if_output_exceeded(conn) {
-                shard.cx.record_read(
-                    conn,
-                    &request.frame,
-                    &request.ids,
-                    request.at_us,
-                    reply.bytes.len(),
-                    reply.work,
-                );
+                let read = ServedRequest {
+                    ids: &request.ids,
+                    frame: &request.frame,
+                    reply_bytes: reply.bytes.len(),
+                    work: reply.work,
+                    at_us: request.at_us,
+                    begun_us: request.begun_us,
+                };
+                shard.cx.record_served(conn, read);
                 conn.output.fill_placeholder(reply.bytes);
                 shard.run(conn);
             }
@@ -335,6 +395,13 @@ impl Shard {
 }
 
 impl ShardContext {
+    #[cold]
+    fn close_at_multi_read_limit(&mut self, conn: &mut ClientConn) {
+        let limit = self.config.bounds.multi_read_bytes_max();
+        let why = format_args!("the results of a multiRead exceed {limit} bytes");
+        self.close_at_limit(conn, ClientLimit::Frame, why);
+    }
+
     /// Logs a request that a watch limit has rejected. If it was restoring watches, ends the
     /// session: clients ignore that response, and would wait for events forever. After a mere
     /// disconnect they would keep their locks, and be rejected again.
@@ -368,12 +435,25 @@ impl ShardContext {
         reply_bytes: usize,
         work: u64,
     ) {
-        let Some((xid, op, _)) = split_header(frame) else {
+        let read = ServedRequest {
+            ids,
+            frame,
+            reply_bytes,
+            work,
+            at_us,
+            begun_us: self.now_us,
+        };
+        self.record_served(conn, read);
+    }
+
+    #[inline(always)]
+    fn record_served(&mut self, conn: &mut ClientConn, read: ServedRequest<'_>) {
+        let Some((xid, op, _)) = split_header(read.frame) else {
             unreachable!("header was already parsed")
         };
-        self.metrics.on_response(conn, xid, op, self.applied, at_us);
         self.metrics
-            .sample(conn, ids, frame, reply_bytes, work, at_us);
+            .on_response(conn, xid, op, self.applied, read.at_us);
+        self.metrics.sample_read(conn, read);
     }
 
     /// Closes the connection if its unsent responses are far above the limit. Needed before a response

@@ -57,7 +57,7 @@ impl Authenticator {
         } else {
             self.on_sasl_token(cx, conn, xid, body)
         }?;
-        cx.metrics.sample(conn, &conn.ids, frame, 0, 0, cx.now_us);
+        cx.metrics.sample(conn, frame, 0);
         Ok(())
     }
 

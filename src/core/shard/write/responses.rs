@@ -42,7 +42,7 @@ impl CompletionQueue {
         if let Some(times) = times {
             cx.metrics
                 .meter
-                .written(times.ordered_us.saturating_sub(at_us));
+                .written(at_us, submitted.admission_us, times);
         }
         let zxid = txn.zxid.to_native();
         cx.actions.attach_output(conn);
@@ -185,6 +185,7 @@ impl CompletionQueue {
             }
         }
         cx.metrics.on_response(conn, xid, op, zxid, at_us);
+        cx.metrics.report_if_slow(conn, &submitted, None, || "");
         self.resume_later(conn.id);
     }
 }

@@ -109,8 +109,7 @@ impl WriteAdmission {
             conn.session.on_ephemeral_create();
         }
         cx.submit(conn, xid, op, body, &echo, cost);
-        cx.metrics
-            .sample(conn, &conn.ids, frame, 0, cost, cx.now_us);
+        cx.metrics.sample(conn, frame, cost);
         Ok(WriteOutcome::Handled)
     }
 

@@ -3,7 +3,8 @@
 use super::guard::Call;
 use super::{HttpState, Outcome, unblock};
 use crate::admin_server::handler::query_peers;
-use crate::peer::queries::PeerResponse;
+use crate::peer::queries::{PeerResponse, values_of};
+use crate::running_settings::SETTINGS_QUERY;
 use crate::survey::{self, SurveyOptions};
 use falconer_admin::ServerStats;
 use falconer_admin::api::{EnsembleHistory, MergedResponse, ServerResponses};
@@ -16,6 +17,7 @@ use falconer_admin::stop_check::{SURVEY_PAUSE, StopCheck};
 use falconer_admin::top::LoadReport;
 use falconer_admin::web::HttpResponse;
 use falconer_config::fourletter::STATUS;
+use falconer_host::escape::Escaped;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 use std::time::Instant;
@@ -41,6 +43,20 @@ pub(super) async fn can_stop(call: Call) -> Outcome {
     };
     let (status, text) = answer.map_or_else(|why| (409, why), |why| (200, why));
     Ok(HttpResponse::text(status, text + "\n"))
+}
+
+/// Returns the settings that this server runs with, and those in which its peers differ.
+pub(super) async fn settings(call: Call) -> Outcome {
+    let server = call.state.server.clone();
+    unblock(move || {
+        let responses = query_peers(&server, &SETTINGS_QUERY, MEMBER_TIMEOUT);
+        let mut text = server.settings.text();
+        for difference in server.settings.differences(values_of(responses)) {
+            text += &format!("# Different: {}\n", Escaped(difference));
+        }
+        HttpResponse::text(200, text)
+    })
+    .await
 }
 
 /// Returns this server's id and the status of all members.

@@ -7,7 +7,7 @@ use super::{HttpState, Outcome};
 use axum::body::{Body, Bytes};
 use axum::extract::Request;
 use axum::http::Method;
-use axum::http::header::{AUTHORIZATION, HOST, HeaderMap, ORIGIN};
+use axum::http::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, ORIGIN};
 use axum::http::request::Parts;
 use falconer_admin::web::HttpResponse;
 use falconer_admin::{commands, web};
@@ -61,7 +61,8 @@ impl Call {
     ) -> Outcome<Call> {
         let (mut head, body) = request.into_parts();
         let credentials = head.headers.remove(AUTHORIZATION);
-        let is_stranger = !connection.peer.ip().is_loopback()
+        let is_local = connection.peer.ip().is_loopback() && !is_forwarded(&head.headers);
+        let is_stranger = !is_local
             && !connection.has_certificate()
             && !state.enforces_authentication
             && !state.config.anonymous_reads;
@@ -104,7 +105,7 @@ impl Call {
                     Err(refusal) => Err(call.refuse(refusal)),
                 };
             }
-            Right::Local => is_enforced || !call.peer.ip().is_loopback(),
+            Right::Local => is_enforced || !is_local,
             Right::Paths | Right::Read => is_enforced || has_credentials,
             Right::Operator | Right::Backup | Right::Restore => true,
         };
@@ -179,6 +180,7 @@ impl Call {
     async fn log_in(&self, credentials: Option<&str>, right: Right) -> Outcome<Vec<AuthId>> {
         let needs_leader = match right {
             Right::Metrics | Right::Paths | Right::Local => false,
+            _ if self.head.uri.path() == "/settings" => false,
             _ => self.head.uri.path() != "/backup" || self.parameter("stale") != "true",
         };
         let root = match self.root_acl().await {
@@ -269,7 +271,8 @@ impl Call {
     pub(super) async fn path_mask(&self) -> impl Fn(&mut String) + Send + use<> {
         let state = self.state.clone();
         let is_operator = self.ids.iter().any(|id| id.scheme == OPERATOR);
-        let view = if is_operator {
+        // A stranger may list no node, so without a view every path is hidden.
+        let view = if is_operator || self.is_stranger {
             None
         } else {
             state.view().await.ok()
@@ -373,6 +376,14 @@ fn names_loopback(headers: &HeaderMap) -> bool {
         .map_or(host, |(name, _)| name);
     name.eq_ignore_ascii_case("localhost")
         || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+}
+
+/// Whether a proxy has passed the request on. Its caller may be anywhere, and so may the author of
+/// the header, whose value therefore does not count.
+fn is_forwarded(headers: &HeaderMap) -> bool {
+    headers.keys().map(HeaderName::as_str).any(|name| {
+        matches!(name, "forwarded" | "via" | "x-real-ip") || name.starts_with("x-forwarded-")
+    })
 }
 
 /// Whether this is a cross-origin request from a browser.

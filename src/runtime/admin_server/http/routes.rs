@@ -47,6 +47,7 @@ fn routes() -> Vec<Route> {
             pages::page(call, Page::Status)
         }),
         route(GET, "/can-stop", Right::Status, ensemble::can_stop),
+        route(GET, "/settings", Right::Operator, ensemble::settings),
         route(GET, "/log", Right::Status, pages::log_usage),
         route(
             MethodFilter::POST,

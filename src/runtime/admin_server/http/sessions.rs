@@ -6,7 +6,7 @@ use super::link::InternalClient;
 use super::{Outcome, unblock};
 use falconer_admin::api::MergedResponse;
 use falconer_admin::fourletter::SESSIONS;
-use falconer_admin::sessions::{EnsembleSessions, MemberSessions};
+use falconer_admin::sessions::{EnsembleSessions, MemberSessions, SessionScope};
 use falconer_admin::web::HttpResponse;
 use falconer_client::SessionTicket;
 use falconer_tree::path;
@@ -20,10 +20,17 @@ const SYNC_SESSION_MS: u32 = 10_000;
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 pub(super) async fn list(call: Call) -> Outcome {
+    let scope = if call.parameter("all") == "true" {
+        SessionScope::All
+    } else {
+        SessionScope::Busiest
+    };
     let before = call.state.view().await.ok();
     let responses = call
         .state
-        .query_members(SESSIONS, Box::default(), |stats| MemberSessions::of(&stats))
+        .query_members(SESSIONS, scope.argument().into(), |stats| {
+            MemberSessions::of(&stats)
+        })
         .await?;
     let views = before.zip(call.state.view().await.ok());
     let mask = call.path_mask().await;
@@ -35,6 +42,7 @@ pub(super) async fn list(call: Call) -> Outcome {
             merged,
             views.as_ref().map(|(before, after)| (&**before, &**after)),
             has_learners,
+            scope,
         );
         if let Some((_, view)) = views.filter(|_| !wanted.is_empty()) {
             // A match among the hidden paths would reveal their names, one letter at a time.

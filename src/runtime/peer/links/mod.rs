@@ -369,15 +369,16 @@ impl PeerConnector {
             listeners,
             listening: Vec::new(),
         };
+        // Before the first handshake, which would otherwise take a member for a stranger.
+        links
+            .apply_roster(|_| false)
+            .map_err(PeerConnectorError::Thread)?;
         for listener in &links.listeners {
             links.listening.push(
                 listen::spawn(shared.clone(), listener.clone())
                     .map_err(PeerConnectorError::Thread)?,
             );
         }
-        links
-            .apply_roster(|_| false)
-            .map_err(PeerConnectorError::Thread)?;
         Ok(links)
     }
 
