@@ -40,6 +40,7 @@ tests:
       - { series: 'falconer_feed_consumers{job="falconer",instance="b"}', values: "2x30" }
       - { series: 'digest_mismatches_count{job="falconer",instance="b"}', values: "1x30" }
       - { series: 'falconer_tree_repairs{job="falconer",instance="b"}', values: "0x10 1x20" }
+      - { series: 'falconer_peers_with_other_settings{job="falconer",instance="b"}', values: "1x30" }
       - { series: 'falconer_differing_peers{job="falconer",instance="b"}', values: "1x30" }
       - { series: 'up{job="falconer-backup",instance="c"}', values: "0x30" }
       - { series: 'falconer_backup_lag_seconds{job="falconer-backup",instance="d"}', values: "0+60x30" }
@@ -51,6 +52,7 @@ tests:
           - { labels: '{alertname="FalconerOutage"}', value: 1 }
           - { labels: '{alertname="FalconerUnhealthy"}', value: 1 }
           - { labels: '{alertname="FalconerDegraded"}', value: 1 }
+          - { labels: '{alertname="FalconerSettingsDiffer"}', value: 1 }
           - { labels: '{alertname="FalconerClientsLockedOut"}', value: 1 }
           - { labels: '{alertname="FalconerDown"}', value: 1 }
           - { labels: '{alertname="FalconerCrashLoop"}', value: 1 }

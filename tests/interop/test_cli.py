@@ -14,6 +14,7 @@ from types import SimpleNamespace
 
 import pytest
 import servers
+from command_line import ZXID_OF_COPY
 from pages import examples
 from path_examples import blocks, commands
 from wire import eventually
@@ -47,7 +48,8 @@ class Cli:
         return text, process.returncode
 
     def prints(self, line, text=""):
-        assert self.run(line) == (text, 0), line
+        printed, code = self.run(line)
+        assert (ZXID_OF_COPY.sub("", printed), code) == (text, 0), line
 
 
 @pytest.mark.time_limit(90)
@@ -56,7 +58,9 @@ def test_the_manual_tells_the_truth(cli):
     assert len(shown) > 30
     for line, expected in shown:
         text, _ = cli.run(line)
-        assert text.rstrip() == expected.rstrip(), line
+        # ZooKeeper cannot read a subtree at one zxid.
+        assert len(ZXID_OF_COPY.findall(text)) == (0 if cli.server.apache else len(ZXID_OF_COPY.findall(expected))), line
+        assert ZXID_OF_COPY.sub("", text).rstrip() == ZXID_OF_COPY.sub("", expected).rstrip(), line
 
 
 def first_step():
@@ -152,6 +156,8 @@ def test_nobody_is_locked_out_of_everything_by_mistake(cli):
     assert cli.run("falconer setAcl -Ry /lists world:anyone:cdrwa") == refused
 
 
+@pytest.mark.slow
+@pytest.mark.sample(cli="falconer")
 @pytest.mark.time_limit(120)
 def test_large_directories_come_and_go(cli):
     lines = ['{"path":"/"}', *(f'{{"path":"/n{n:05}","data":"x"}}' for n in range(12_000))]

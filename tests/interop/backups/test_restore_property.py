@@ -5,10 +5,13 @@ The same holds after any one file of the backup is deleted, truncated or corrupt
 RESTORE_SEEDS sets the number of histories, and RESTORE_FIRST_SEED the first seed.
 """
 
+import contextlib
+import itertools
 import os
 import random
 import re
 import shutil
+import threading
 
 import pytest
 import wire
@@ -145,6 +148,77 @@ def test_every_route_restores_a_random_point(make_server, tmp_path, seed):
         assert (snapshot(target), snapshot(target, "/replaced")) == (expected, {})
 
 
+@contextlib.contextmanager
+def moving_job(server):
+    """Each multi moves a node between the first and the last directory of the subtree, and writes its number to both."""
+    session, stop, ends = wire.open_session(server.port), threading.Event(), [f"{ROOT}/0", f"{ROOT}/z"]
+    for path in (*ends, f"{ends[0]}/job"):
+        session.create(path, b"0")
+
+    def move():
+        for number in itertools.takewhile(lambda _: not stop.wait(0.005), itertools.count(1)):
+            delete = (wire.DELETE, wire.path_version(f"{ends[1 - number % 2]}/job"))
+            create = (wire.CREATE, wire.create_record(f"{ends[number % 2]}/job"))
+            session.multi(delete, create, *((wire.SET_DATA, wire.set_data_record(end, b"%d" % number)) for end in ends))
+
+    thread = threading.Thread(target=move)
+    thread.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        thread.join()
+
+
+def without_job(nodes):
+    """Checks that the job and its directories are from one moment, and returns the other nodes."""
+    number = int(nodes["/0"].data)
+    assert nodes["/z"].data == nodes["/0"].data
+    assert [path for path in nodes if path.endswith("/job")] == ["/z/job" if number % 2 else "/0/job"]
+    assert nodes["/0"].next_sequence + nodes["/z"].next_sequence == number + 1
+    return {path: node for path, node in nodes.items() if not path.startswith(("/0", "/z"))}
+
+
+@pytest.mark.time_limit(120)
+@pytest.mark.parametrize("seed", SEEDS)
+def test_every_copy_of_a_changing_tree_is_one_moment(make_server, tmp_path, seed):
+    """Each target is below a chroot or not, and has a hard quota that the copy fills or not."""
+    rng = random.Random(seed)
+    source, target = (start(with_admin_port(make_server, {"enforceQuota": "true"})) for _ in range(2))
+    history = History(source, rng)
+    for _ in range(STEPS):
+        history.step()
+    history.sessions[0].call(wire.SET_ACL, wire.set_acl_record(ROOT, wire.OPEN))
+    static = snapshot(source)
+
+    def check(name, command, **options):
+        """`command` maps the path of the copy, as seen from the chroot, to the words that write it."""
+        falconer("create", f"/{name}", "--server", target.hosts)
+        if rng.random() < 0.5:
+            falconer("setquota", f"/{name}", "-N", len(static) + 4, "--server", target.hosts)
+        chroot = f"/{name}" if rng.random() < 0.5 else ""
+        words = command(f"/{name}{ROOT}".removeprefix(chroot))
+        done = falconer(*words, "--server", target.hosts + chroot, code=None, **options)
+        # A mirror copies the nodes first, and then has no room to advance a counter.
+        lacks_room = name == "mirror" and b"cannot advance the sequence counter: Quota" in done.stderr
+        assert done.returncode == 0 or history.has_strict_acls() or lacks_room, done.stderr
+        if done.returncode == 0:
+            copy = without_job(snapshot(target, f"/{name}{ROOT}"))
+            assert copy == static | {"": static[""]._replace(next_sequence=static[""].next_sequence + 2)}, words
+
+    with moving_job(source):
+        check("cp", lambda path: ["cp", "-r", source.hosts + ROOT, path])
+        for name, options in [("dump", []), ("archive", ["--archive"])]:
+            check(name, lambda path: ["load", path], stdin=falconer("dump", "/", "--server", source.hosts + ROOT, *options).stdout)
+        falconer("backup", tmp_path / "backup", "--server", source.hosts)
+    check("mirror", lambda path: ["mirror", source.hosts + ROOT, path, "--once"])
+
+    done = falconer("restore", tmp_path / "backup", "--path", ROOT, "--yes", "--in-steps", "--server", target.hosts, code=None)
+    assert done.returncode == 0 or history.has_strict_acls(), done.stderr
+    if done.returncode == 0:
+        assert without_job(snapshot(target)).keys() == static.keys()
+
+
 def damage(file, how, rng):
     contents = bytearray(file.read_bytes())
     if how == "delete":
@@ -157,6 +231,7 @@ def damage(file, how, rng):
         file.write_bytes(contents)
 
 
+@pytest.mark.slow
 @pytest.mark.time_limit(180)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_damaged_backup_restores_the_right_state_or_names_what_is_left(make_server, tmp_path, seed):

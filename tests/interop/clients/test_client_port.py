@@ -5,29 +5,43 @@ import socket
 import pytest
 import servers
 import wire
-from kazoo.client import KazooClient
-from kazoo.exceptions import BadArgumentsError, RuntimeInconsistency
+from command_line import connected
+from kazoo.exceptions import BadArgumentsError, ConnectionLoss, RolledBackError, RuntimeInconsistency
 from wire import create_record, multi_record, path_watch
 
 NOT_READ_ONLY = -119
 keeps_the_connection = pytest.mark.falconer_only("ZooKeeper closes the connection")
 
 
+def commit_creates(client, parent, sizes):
+    multi = client.transaction()
+    for number, size in enumerate(sizes):
+        multi.create(f"{parent}/{number}", bytes(size))
+    return multi.commit()
+
+
 @keeps_the_connection
-def test_an_oversized_multi_fails_with_a_result_per_operation(server):
-    client = KazooClient(hosts=server.hosts)
-    client.start()
-    try:
-        states = []
-        client.add_listener(states.append)
-        multi = client.transaction()
-        for number in range(1700):
-            multi.create(f"/oversized-{number}", bytes(1000))
-        assert [type(result) for result in multi.commit()] == [BadArgumentsError] + [RuntimeInconsistency] * 1699
-        assert client.exists("/oversized-0") is None and states == []
-    finally:
-        client.stop()
-        client.close()
+def test_a_multi_is_executed_if_each_operation_fits(server, base):
+    with connected(server.hosts) as client:
+        results = commit_creates(client, base, [600_000, 1_100_000, 1])
+        assert [type(result) for result in results] == [RolledBackError, BadArgumentsError, RuntimeInconsistency]
+        assert commit_creates(client, base, [1000] * 1700) == [f"{base}/{number}" for number in range(1700)]
+
+
+@pytest.mark.parametrize("count", [9, 20])
+def test_a_multi_above_the_limit_on_transactions_closes_the_connection(server, client, base, count):
+    with connected(server.hosts) as kazoo, pytest.raises(ConnectionLoss):
+        commit_creates(kazoo, base, [1_000_000] * count)
+    assert client.children(base)[0] == []
+
+
+@pytest.mark.falconer_only("ZooKeeper does not limit responses")
+def test_a_multi_read_is_answered_whole_or_closes_the_connection(client, base):
+    client.set_data(base, bytes(1_000_000))
+    read = (wire.GET_DATA, path_watch(base))
+    assert len(client.ok(wire.MULTI_READ, multi_record(*[read] * 12)).data) > 12_000_000
+    client.send(wire.MULTI_READ, multi_record(*[read] * 40))
+    assert client.is_closed()
 
 
 @keeps_the_connection
@@ -35,13 +49,14 @@ def test_oversized_multis_are_answered_in_request_order(connect):
     client = connect()
     long_path = "/" + "x" * 600_000
     client.send(wire.CREATE, create_record("/before-oversized", flags=wire.EPHEMERAL), xid=1)
-    client.send(wire.MULTI, multi_record(*[(wire.CREATE, create_record(long_path))] * 2), xid=2)
+    client.send(wire.MULTI, multi_record((wire.CREATE, create_record(long_path * 2))), xid=2)
     client.send(wire.MULTI_READ, multi_record(*[(wire.GET_DATA, path_watch(long_path))] * 2), xid=3)
     client.send(wire.MULTI, bytes(wire.FRAME_MAX), xid=4)
     client.send(wire.EXISTS, path_watch("/before-oversized"), xid=5)
     replies = [client.receive_reply() for _ in range(5)]
     assert [(reply.xid, reply.err) for reply in replies] == [(1, 0), (2, 0), (3, 0), (4, wire.BAD_ARGUMENTS), (5, 0)]
-    assert [result[1] for result in wire.multi_results(replies[2].body)] == [wire.BAD_ARGUMENTS] * 2
+    assert [result[1] for result in wire.multi_results(replies[1].body)] == [wire.BAD_ARGUMENTS]
+    assert [result[1] for result in wire.multi_results(replies[2].body)] == [wire.NO_NODE] * 2
 
 
 def test_the_ensemble_scheme_without_names_admits_every_client(make_server):

@@ -8,6 +8,7 @@ import subprocess
 import prerequisites
 import pytest
 import servers
+from command_line import ZXID_OF_COPY
 from kazoo.security import make_acl, make_digest_acl
 from sessions import end, kazoo_client
 from test_cli import Cli
@@ -53,7 +54,7 @@ def test_data_and_acl_ids_are_escaped(cli, kazoo, base):
         assert run(f"falconer grep x {base}") == f"{base}/a: x{ESCAPED}\n"
         assert run(f"falconer getacl {base}/a") == f"world:anyone:cdrwa\ndigest:{ESCAPED}\\nworld:hash:r\n"
         for command in ("get --json", "grep --json x", "dump"):
-            line = run(f"falconer {command} {base}/a")
+            line = ZXID_OF_COPY.sub("", run(f"falconer {command} {base}/a"))
             assert line[:-1].isprintable() and json.loads(line)["data"] == f"x{CONTROLS}\ny"
 
 

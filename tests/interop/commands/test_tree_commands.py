@@ -10,7 +10,8 @@ import sys
 import pytest
 import servers
 import wire
-from copies import SETTINGS, falconer, start, with_admin_port
+from command_line import ZXID_OF_COPY
+from copies import SETTINGS, SUBTREE_PAGE, falconer, start, with_admin_port
 from lockstep_proxy import LockstepProxy
 from sessions import end, kazoo_client
 
@@ -130,6 +131,20 @@ def test_large_trees_need_little_memory(make_server, tmp_path):
     assert per_node["load"] < 400 and per_node["cp"] < 400 and per_node["restore"] < 500, per_node
 
 
+def test_a_walk_does_not_hold_many_large_listings(make_server):
+    server = make_server(LONG_SESSIONS).start()
+    session = wire.open_session(server.port, timeout_ms=90_000)
+    paths = [session.create("/wide")]
+    for parent in range(10, 70):
+        children = [f"/wide/{parent}/{number}{'x' * 2000}" for number in range(100, 500)]
+        paths += [session.create(f"/wide/{parent}"), *children]
+        session.multi(*((wire.CREATE, wire.create_record(path)) for path in children))
+    target = ("--server", server.hosts, "--timeout", "60")
+    assert falconer("ls", "-R", "/wide", *target).stdout.decode().split() == paths
+    # The listings have 48 MB.
+    assert peak_bytes("du", "-d", "0", "/wide", *target) - peak_bytes("du", "-d", "0", "/wide/10", *target) < 32 << 20
+
+
 def test_a_walk_skips_what_is_deleted_under_it(server, base, kazoo):
     paths = load(server, f"{base}/tree", [f"/{outer}/{inner}/leaf" for outer in "abc" for inner in "xy"])
 
@@ -184,7 +199,7 @@ def test_a_closed_pipe_is_a_failure_only_if_work_remains(server, base, kazoo):
         (("setacl", "-Rsy", f"{base}/from", "world:anyone:cdrwa", "--json"), "", 1),
     ]:
         done = with_closed_pipe(server, *words, stdin=stdin)
-        assert (done.returncode, bool(done.stderr)) == (code, code != 0), done
+        assert (done.returncode, bool(ZXID_OF_COPY.sub("", done.stderr))) == (code, code != 0), done
     assert sorted(kazoo.get_children(base)) == ["copy", "from", "loaded"]
 
 
@@ -203,7 +218,7 @@ def test_a_signal_in_the_middle_is_a_failure(server, base, kazoo, command, stop)
     }[command]
 
     def interrupt(opcode, request):
-        is_in_the_middle = opcode == wire.GET_DATA if command == "dump" else kazoo.exists(f"{base}/to")
+        is_in_the_middle = opcode == SUBTREE_PAGE and base.encode() in request if command == "dump" else kazoo.exists(f"{base}/to")
         if is_in_the_middle and unsent:
             child.send_signal(unsent.pop())
 

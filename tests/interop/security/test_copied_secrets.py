@@ -11,7 +11,7 @@ import pytest
 import servers
 import wire
 from command_line import connected
-from copies import SETTINGS, TYPED_STAT, falconer, start, with_admin_port
+from copies import SETTINGS, SUBTREE_PAGE, TYPED_STAT, falconer, start, with_admin_port
 from kazoo.exceptions import NoAuthError, NoNodeError
 from kazoo.security import OPEN_ACL_UNSAFE, READ_ACL_UNSAFE, Permissions, make_acl, make_digest_acl, make_digest_acl_credential
 from lockstep_proxy import Disconnect, LockstepProxy
@@ -22,8 +22,11 @@ pytestmark = pytest.mark.falconer_only("these are Falconer's own commands")
 SUPER = {"DigestAuthenticationProvider.superDigest": make_digest_acl_credential("super", "secret")}
 ANN, BOB, WRITER = (make_digest_acl(name, "secret", all=True) for name in ("ann", "bob", "writer"))
 CALLERS = {"anonymous": [], "writer": ["--auth", "digest:writer:secret"]}
+# No command invents a parent that nobody can administer.
+REMOTE_ADMIN = make_acl("ip", "10.0.0.1", admin=True)
 ANN_TEXT = f"digest:{ANN.id.id}:cdrwa"
-READS = (wire.EXISTS, wire.GET_DATA, wire.GET_ACL, wire.GET_CHILDREN, wire.GET_CHILDREN2, wire.SYNC, wire.AUTH, wire.ADD_WATCH, TYPED_STAT)
+READS = (wire.EXISTS, wire.GET_DATA, wire.GET_ACL, wire.GET_CHILDREN, wire.GET_CHILDREN2, wire.SYNC, wire.AUTH, wire.ADD_WATCH)
+READS += (TYPED_STAT, SUBTREE_PAGE)
 numbers = itertools.count()
 
 
@@ -144,7 +147,7 @@ def copied_below_new_parents(command, source, target):
     if command == "create":
         return root, ["create", "-p", copy, "secret", ANN_TEXT], b""
     # `cp` reads with the caller's identities, and anonymous callers differ only by address.
-    acl = [make_acl("ip", "127.0.0.1", read=True)] if command == "cp" else [ANN, WRITER]
+    acl = [make_acl("ip", "127.0.0.1", read=True), REMOTE_ADMIN] if command == "cp" else [ANN, WRITER]
     source.admin.create(f"{root}/app", b"local" if command == "cp" else b"secret", acl)
     if command == "mirror":
         return root, mirror_words(source, f"{root}/app", copy, "--once"), b""
@@ -247,7 +250,7 @@ def test_a_secret_is_not_paired_with_the_acl_that_preceded_it(source, target, co
     source.admin.create(f"{root}/app", b"public")
 
     def protect_after_the_acl_was_read(opcode, request):
-        if opcode == wire.GET_ACL and source.admin.exists(f"{root}/app").aversion == 0:
+        if opcode in (wire.GET_ACL, SUBTREE_PAGE) and root.encode() in request and source.admin.exists(f"{root}/app").aversion == 0:
             source.admin.set_acls(f"{root}/app", [ANN])
             source.admin.set(f"{root}/app", b"secret")
 
@@ -260,7 +263,8 @@ def test_a_secret_is_not_paired_with_the_acl_that_preceded_it(source, target, co
         else:
             words = ["mirror", f"{proxy.hosts}{root}/app", f"{root}/app", "--once", "--source-auth", ann[1], *ann[:2]]
             assert run_watched(target, words, lambda: target.check(root))[0] == 0
-    assert target.nodes(f"{root}/app") == {"": (b"secret", [ANN])}
+    # A dump is the subtree as of its first page.
+    assert target.nodes(f"{root}/app") == {"": (b"public", OPEN_ACL_UNSAFE) if command == "dump" else (b"secret", [ANN])}
 
 
 @pytest.mark.time_limit(600)
@@ -298,10 +302,10 @@ def test_new_parents_get_the_given_acl(source, target, command, caller, given, w
 
 def test_an_anonymous_mirror_succeeds_below_protected_parents(source, target):
     root = new_root(source, target)
-    local = make_acl("ip", "127.0.0.1", read=True)
-    source.admin.create(f"{root}/app", b"local", [local])
+    acl = [make_acl("ip", "127.0.0.1", read=True), REMOTE_ADMIN]
+    source.admin.create(f"{root}/app", b"local", acl)
     falconer(*mirror_words(source, f"{root}/app", f"{target.server.hosts}{root}/a/copy", "--once"))
-    assert target.nodes(f"{root}/a") == {"": (b"", [local, *READ_ACL_UNSAFE]), "/copy": (b"local", [local])}
+    assert target.nodes(f"{root}/a") == {"": (b"", [*acl, *READ_ACL_UNSAFE]), "/copy": (b"local", acl)}
 
 
 def test_an_open_node_gets_open_parents(source, target):
@@ -314,7 +318,7 @@ def test_an_open_node_gets_open_parents(source, target):
 
 
 def test_a_failed_create_leaves_no_protected_parents(make_server):
-    create = [servers.BINARY, "create", "--server", make_server({}).start().hosts, "-p", "/t/v/n", "x", "ip:10.0.0.1:r"]
+    create = [servers.BINARY, "create", "--server", make_server({}).start().hosts, "-p", "/t/v/n", "x", "ip:10.0.0.1:ra"]
     assert subprocess.run([*create, "-t", "0"]).returncode == 1
     assert subprocess.run(create).returncode == 0
 

@@ -269,6 +269,7 @@ RECORDS = {
     500: LIST + b"\0",
     506: LIST + b"\0" + boolean(True) + boolean(True),
     507: string(NODE) + i32(-1),
+    2024: string(NODE) + boolean(True),
     2000: string(NODE) + string("") + i32(0) + i32(0) + boolean(False),
     **dict.fromkeys((wire.CHECK, 501), wire.path_version(NODE)),
     504: wire.path_version(NODE) + b"\xff" * 68,

@@ -11,6 +11,7 @@ from guard_tables import QUERY, ROUTES
 from kazoo.security import OPEN_ACL_UNSAFE, make_acl, make_digest_acl
 from namespaces import add_address, isolated
 from test_tls import FILES, tls_settings
+from wire import eventually
 
 pytestmark = pytest.mark.falconer_only("these are Falconer's guards")
 REMOTE = "192.0.2.1"
@@ -51,6 +52,22 @@ def test_an_anonymous_caller_reads_no_node(make_server):
     # This server has no SASL users.
     assert request(server, "GET", "/api/feed?path=/app", {"Authorization": "sasl any:thing"}, source=REMOTE).status == 401
     assert request(server, "GET", "/api/node?path=/app").status == 200
+
+
+@pytest.mark.parametrize("header", ["Forwarded", "Via", "X-Real-IP", "X-Forwarded-For", "X-Forwarded-Proto"])
+def test_a_request_that_a_local_proxy_has_forwarded_is_not_local(make_server, header):
+    server = wait_until_ready(make_server(with_admin_port()).start())
+    assert request(server, "GET", "/api/node?path=/", {header: "127.0.0.1"}).status == 401
+    assert request(server, "POST", "/log?level=info", {header: "127.0.0.1"}).status == 401
+    assert request(server, "GET", "/api/node?path=/", {header: "127.0.0.1", **token(server)}).status == 200
+
+
+@isolated
+def test_an_anonymous_caller_sees_no_path_of_a_request(make_server):
+    server = start(make_server, with_admin_port(**OPEN))
+    eventually(lambda: b"/app" in request(server, "GET", "/api/top").body)
+    assert b"/app" not in request(server, "GET", "/api/top", source=REMOTE).body
+    assert b"/app" in request(server, "GET", "/api/top", token(server), source=REMOTE).body
 
 
 @isolated

@@ -12,6 +12,7 @@ import tomllib
 
 import pytest
 import servers
+from command_line import ZXID_OF_COPY
 from pages import examples
 from path_examples import blocks
 from secured_ensemble import APPLICATION, HOSTS, NAMES, SecuredEnsemble
@@ -104,7 +105,7 @@ def test_the_commands_of_the_reference(app):
             assert "/zookeeper/quota" in app.run(command, code=1)
             app.site.run("ops", command.replace(" /", " /app/"))
             continue
-        output = app.run(command)
+        output, shown = (ZXID_OF_COPY.sub("", text) for text in (app.run(command), shown))
         if "jsonl" in command:
             output = output.replace(f',"acl":"{OWN_ACL}"', "")
         assert output.replace("/app", "").split() == shown.replace("/app", "").split(), command

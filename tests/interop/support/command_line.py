@@ -1,11 +1,15 @@
 """Runs `falconer` without the user's client configuration, and creates nodes for it."""
 
 import os
+import re
 import subprocess
 from contextlib import contextmanager
 
 import servers
 from kazoo.client import KazooClient
+
+# What `cp -r` and `dump` print on standard error if they read from Falconer.
+ZXID_OF_COPY = re.compile(r"falconer: read \S+ as of zxid 0x\w+\r?\n")
 
 
 def run(*words, code=0, **variables):

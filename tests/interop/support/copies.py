@@ -14,6 +14,7 @@ import wire
 
 SETTINGS = {"tickTime": 500, "maxClientCnxns": 0, "extendedTypesEnabled": "true", "znode.container.checkIntervalMs": 3_600_000}
 TYPED_STAT = 2010
+SUBTREE_PAGE = 2024
 CONTAINER_OWNER = -(2**63)
 
 
