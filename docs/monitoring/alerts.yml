@@ -32,6 +32,14 @@ groups:
         annotations:
           summary: "The ensemble has a problem, and may not tolerate another failure"
           description: "`falconer status` names the cause and its remedy. The servers log it as `health check failed`."
+      # A rolling change of settings, and its new leaders, must not start or end this alert.
+      - alert: FalconerSettingsDiffer
+        expr: max by (job, namespace, app_kubernetes_io_instance) (max_over_time(falconer_peers_with_other_settings[2m])) > 0
+        for: 20m
+        labels: { severity: warning }
+        annotations:
+          summary: "A request may get another result from one server than from another"
+          description: "The leader's log names the settings, and so does GET /settings on an admin port."
       # Counts leaders and standalone servers. Only Prometheus sees servers that do not know of each other.
       - alert: FalconerSplitBrain
         expr: count by (job, namespace, app_kubernetes_io_instance) (falconer_serving == 1 unless (quorum_size unless leader_uptime)) > 1
