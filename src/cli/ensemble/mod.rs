@@ -5,10 +5,12 @@
 //! A server that exits is reported but not restarted. A temporary ensemble also ends with the
 //! process that has started it, so that a test run that is killed leaves nothing behind.
 
+mod control;
 mod files;
 mod temporary;
 
 use crate::Exit;
+use crate::ensemble::control::{Controller, ExitNotice, ServerAction};
 use crate::ensemble::files::{LocalEnsemblePlan, LocalServer};
 use crate::ensemble::temporary::TemporaryDirectory;
 use crate::output::print;
@@ -60,6 +62,10 @@ pub struct Ensemble {
     /// process exits.
     #[arg(long, conflicts_with = "data_dir")]
     pub temporary: bool,
+    /// With --temporary: take `stop N`, `kill N`, `start N` and `leader` on standard input, answer
+    /// each with a line, and stop at the end of the input.
+    #[arg(long, requires = "temporary", conflicts_with = "data_dir")]
+    pub control: bool,
     /// Client port of the first server. The other servers use the following ports; peer ports start
     /// 100 higher. 0 picks free ports.
     #[arg(
@@ -122,7 +128,7 @@ fn run_in(root: &Path, arguments: &Ensemble, events: Events) -> io::Result<Exit>
             member.directory.display()
         );
     }
-    Ok(LocalEnsemble::start(members, config, arguments.temporary, events)?.wait_for_all())
+    Ok(LocalEnsemble::start(members, config, arguments, events)?.wait_for_all())
 }
 
 enum LocalEnsembleEvent {
@@ -130,6 +136,8 @@ enum LocalEnsembleEvent {
     Serves(usize),
     /// The server at this index closed its standard error, so it has exited.
     Ended(usize),
+    /// A command of `--control` for the server at this index.
+    Control(usize, ServerAction, ExitNotice),
     Stop,
 }
 
@@ -180,10 +188,18 @@ struct LocalEnsemble {
     /// The settings of the first server.
     config: Settings,
     is_temporary: bool,
+    is_quiet: bool,
+    /// It outlives its last server.
+    is_controlled: bool,
+    /// Until the ensemble has been announced.
+    controller: Option<Controller>,
+    /// For each server, the last command of `--control`.
+    commands: Vec<Option<(ServerAction, ExitNotice)>>,
     /// `None` for a server that has exited.
     children: Vec<Option<Child>>,
     serving: Vec<bool>,
     events: Receiver<LocalEnsembleEvent>,
+    sender: Sender<LocalEnsembleEvent>,
     /// Time at which shutdown was requested.
     stopping: Option<Instant>,
     announced: bool,
@@ -194,9 +210,13 @@ impl LocalEnsemble {
     fn start(
         members: Vec<LocalServer>,
         config: Settings,
-        is_temporary: bool,
+        arguments: &Ensemble,
         Events { sender, receiver }: Events,
     ) -> io::Result<LocalEnsemble> {
+        let is_temporary = arguments.temporary;
+        let controller = arguments
+            .control
+            .then(|| Controller::new(&members, &config, sender.clone()));
         // Routine events would bury what a person or a test has to read.
         let is_quiet = (is_temporary || welcome::is_wanted(&config))
             && config.log.level == "info"
@@ -206,15 +226,20 @@ impl LocalEnsemble {
             members,
             config,
             is_temporary,
+            is_quiet,
+            is_controlled: arguments.control,
+            controller: controller.transpose()?,
+            commands: (0..count).map(|_| None).collect(),
             children: Vec::new(),
             serving: vec![false; count],
             events: receiver,
+            sender,
             stopping: None,
             announced: false,
             died: false,
         };
         for index in 0..count {
-            match spawn(&running.members[index], index, is_quiet, sender.clone()) {
+            match running.spawn(index) {
                 Ok(child) => running.children.push(Some(child)),
                 Err(error) => {
                     running.stop();
@@ -228,14 +253,28 @@ impl LocalEnsemble {
         Ok(running)
     }
 
+    fn spawn(&self, index: usize) -> io::Result<Child> {
+        spawn(
+            &self.members[index],
+            index,
+            self.is_quiet,
+            self.sender.clone(),
+        )
+    }
+
     fn wait_for_all(mut self) -> Exit {
-        while self.children.iter().any(Option::is_some) {
+        while self.children.iter().any(Option::is_some)
+            || (self.is_controlled && self.stopping.is_none())
+        {
             let wait = self.stopping.map_or(Duration::MAX, |since| {
                 STOP_WAIT.saturating_sub(since.elapsed())
             });
             match self.events.recv_timeout(wait) {
                 Ok(LocalEnsembleEvent::Serves(index)) => self.on_serving(index),
                 Ok(LocalEnsembleEvent::Ended(index)) => self.on_exit(index),
+                Ok(LocalEnsembleEvent::Control(index, action, notice)) => {
+                    self.on_control(index, action, notice)
+                }
                 Ok(LocalEnsembleEvent::Stop) => self.stop(),
                 Err(RecvTimeoutError::Timeout) => self.kill(),
                 Err(RecvTimeoutError::Disconnected) => {
@@ -256,6 +295,29 @@ impl LocalEnsemble {
         if all && !self.announced && self.stopping.is_none() {
             self.announced = true;
             self.announce();
+            // Its responses must follow the addresses.
+            if let Some(Err(error)) = self.controller.take().map(Controller::spawn) {
+                stderr_line!("cannot read commands: {error}");
+                self.died = true;
+                self.stop();
+            }
+        }
+    }
+
+    fn on_control(&mut self, index: usize, action: ServerAction, notice: ExitNotice) {
+        match (&action, &self.children[index]) {
+            (ServerAction::Signal(signal), Some(child)) => send_signal(child, *signal, false),
+            (ServerAction::Start, None) if self.stopping.is_none() => {
+                let id = self.members[index].id;
+                let child = self.spawn(index);
+                let child =
+                    child.inspect_err(|error| stderr_line!("cannot start server {id}: {error}"));
+                self.children[index] = child.ok();
+            }
+            _ => {}
+        }
+        if self.children[index].is_some() {
+            self.commands[index] = Some((action, notice));
         }
     }
 
@@ -312,7 +374,10 @@ impl LocalEnsemble {
             return;
         };
         let member = &self.members[index];
+        // Dropping it answers the command, so that must follow the wait.
+        let command = self.commands[index].take();
         let how = match child.wait() {
+            Ok(_) if matches!(command, Some((ServerAction::Signal(_), _))) => return,
             Ok(_) if self.is_temporary && self.stopping.is_some() => return,
             Ok(status) if status.success() && self.stopping.is_some() => return,
             Ok(status) => describe(status),

@@ -36,7 +36,7 @@ def scratch(tmp_path, monkeypatch):
 @contextlib.contextmanager
 def started(*command):
     """Yields the process, the connection string and the admin URLs."""
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         try:
             yield process, process.stdout.readline().strip(), process.stdout.readline().strip().split(",")
         finally:
@@ -71,6 +71,40 @@ def test_requests_have_the_usual_limit_and_the_log_outgrows_its_first_segment(sc
         assert client.get("/large")[1].version == 70
         with pytest.raises(BadArgumentsError):
             client.set("/large", b"x" * (1 << 20))
+
+
+def ask(process, line):
+    print(line, file=process.stdin, flush=True)
+    return process.stdout.readline().strip()
+
+
+def test_a_test_stops_and_restarts_its_servers(scratch):
+    with started(*TEMPORARY, "--control") as (process, hosts, _):
+        with connected(hosts) as client:
+            client.create("/kept")
+        first = ask(process, "leader")
+        assert ask(process, f"kill {first}") == "ok"
+        wire.eventually(lambda: ask(process, "leader") not in (first, "none"))
+        assert [ask(process, line) for line in ("stop 1", "stop 2", "stop 3", "leader")] == ["ok", "ok", "ok", "none"]
+        assert [ask(process, line) for line in ("start 2", "start 2", "leader")] == ["ok", "ok", "none"]
+        assert all(ask(process, line).startswith("error: ") for line in ("stop 4", "start", ""))
+
+        assert (ask(process, "start 1"), ask(process, "start 3")) == ("ok", "ok")
+        with connected(hosts) as client:
+            assert client.exists("/kept")
+        process.stdin.close()
+        assert (process.wait(30), leftovers(scratch)) == (0, [])
+
+
+@pytest.mark.parametrize("has_tls", [False, True])
+def test_a_single_server_restarts(scratch, tmp_path, has_tls):
+    if has_tls:
+        run("certs", "init", "--dir", tmp_path / "certs")
+        run("certs", "add", "server", "--host", "127.0.0.1", "--dir", tmp_path / "certs")
+    options = ["--certs", tmp_path / "certs"] if has_tls else []
+    with started(*TEMPORARY, "--control", "--servers", "1", *options) as (process, _, _):
+        assert [ask(process, line) for line in ("leader", "stop 1", "leader", "start 1")] == ["1", "ok", "none", "ok"]
+        wire.eventually(lambda: ask(process, "leader") == "1")
 
 
 @pytest.mark.parametrize("victim", ["the command", "its parent"])
