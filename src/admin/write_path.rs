@@ -5,7 +5,7 @@
 //! the many writes of a fast tick cannot hide the few of a slow one.
 
 use crate::threads::ThreadLoads;
-use crate::windows::LatencyTotals;
+use crate::windows::{LatencyTotals, MINUTE_MS};
 use falconer_core::timing::{LatencyHistogram, WriteStage};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
@@ -17,6 +17,7 @@ const SLOW_TICKS_MIN: usize = 3;
 const SATURATED_PERCENT: f64 = 85.0;
 /// The p99 latency of log writes above which a disk is slow.
 pub(crate) const SYNC_SLOW_US: u64 = 50_000;
+const REPORT_INTERVAL_MS: u64 = 10_000;
 
 /// The figures are the second highest of the window's ticks, so they outlast the slowness that they
 /// explain.
@@ -28,9 +29,9 @@ pub struct WritePath {
     pub log_write_ms: u64,
     pub quorum_wait_ms: u64,
     pub saturated_thread: Option<SaturatedThread>,
-    /// Whether a snapshot was being written the last time that log writes were slow.
+    /// Whether log writes were slow beside a snapshot in the last minute.
     pub was_beside_snapshot: bool,
-    /// For how long log writes have been fast since.
+    /// For how long log writes have been fast again.
     pub recovered_for_ms: u64,
 }
 
@@ -46,6 +47,12 @@ pub struct SaturatedThread {
     pub name: String,
     /// The thread waits for a CPU for longer than it works.
     pub lacks_cpu: bool,
+}
+
+/// The log writes of a tick in which they were slow.
+pub struct SlowSyncs {
+    pub p99_ms: u64,
+    pub is_beside_snapshot: bool,
 }
 
 #[derive(Default)]
@@ -72,14 +79,23 @@ struct Tick {
 pub struct WritePathWindow {
     last: Totals,
     ticks: VecDeque<Tick>,
-    /// The last tick with slow log writes, and whether it had a snapshot.
-    slow_sync: Option<(u64, bool)>,
+    /// The last tick with slow log writes, and the last that also had a snapshot.
+    slow_sync_ms: Option<u64>,
+    slow_snapshot_ms: Option<u64>,
+    /// When slow log writes are next reported.
+    next_report_ms: u64,
     /// The last tick with log writes.
     synced_ms: u64,
 }
 
 impl WritePathWindow {
-    pub fn record(&mut self, now_ms: u64, totals: &LatencyTotals, threads: &ThreadLoads) {
+    /// Returns slow log writes for the server's log, at most once in [`REPORT_INTERVAL_MS`].
+    pub fn record(
+        &mut self,
+        now_ms: u64,
+        totals: &LatencyTotals,
+        threads: &ThreadLoads,
+    ) -> Option<SlowSyncs> {
         let now = Totals {
             writes: totals.answers(true),
             stages: totals.stages.clone(),
@@ -97,11 +113,17 @@ impl WritePathWindow {
         if syncs.count() > 0 {
             self.synced_ms = now_ms;
         }
-        if syncs.quantile_us(0.99) > SYNC_SLOW_US {
-            let has_snapshot = now.is_writing_snapshot
+        let slow_syncs = (syncs.quantile_us(0.99) > SYNC_SLOW_US).then(|| SlowSyncs {
+            p99_ms: syncs.quantile_us(0.99) / 1000,
+            is_beside_snapshot: now.is_writing_snapshot
                 || last.is_writing_snapshot
-                || now.snapshots != last.snapshots;
-            self.slow_sync = Some((now_ms, has_snapshot));
+                || now.snapshots != last.snapshots,
+        });
+        if let Some(slow) = &slow_syncs {
+            self.slow_sync_ms = Some(now_ms);
+            if slow.is_beside_snapshot {
+                self.slow_snapshot_ms = Some(now_ms);
+            }
         }
 
         self.ticks.retain(|tick| tick.at_ms + WINDOW_MS > now_ms);
@@ -114,6 +136,10 @@ impl WritePathWindow {
             saturated_thread: saturated_thread(threads),
         });
         self.last = now;
+
+        let due = slow_syncs.filter(|_| now_ms >= self.next_report_ms)?;
+        self.next_report_ms = now_ms + REPORT_INTERVAL_MS;
+        Some(due)
     }
 
     pub fn recent(&self) -> WritePath {
@@ -131,10 +157,10 @@ impl WritePathWindow {
             log_write_ms: second_highest(|tick| tick.log_write_ms),
             quorum_wait_ms: second_highest(|tick| tick.quorum_wait_ms),
             saturated_thread: saturated.nth_back(1).cloned(),
-            was_beside_snapshot: self.slow_sync.is_some_and(|(_, has_snapshot)| has_snapshot),
-            recovered_for_ms: self
-                .slow_sync
-                .map_or(0, |(at_ms, _)| self.synced_ms - at_ms),
+            was_beside_snapshot: self
+                .slow_snapshot_ms
+                .is_some_and(|at_ms| self.synced_ms < at_ms + MINUTE_MS),
+            recovered_for_ms: self.slow_sync_ms.map_or(0, |at_ms| self.synced_ms - at_ms),
         }
     }
 

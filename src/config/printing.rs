@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// The settings that give a request another result on one server than on another.
-const SHARED_KEYS: [&str; 31] = [
+const SHARED_KEYS: [&str; 37] = [
     "auth.ensembles",
     "auth.required",
     "auth.schemes",
@@ -29,9 +29,14 @@ const SHARED_KEYS: [&str; 31] = [
     "keeper.enabled",
     "limits.acl_bytes_max",
     "limits.acl_entries_max",
+    "limits.identities_bytes_max",
     "limits.multi_read_data_bytes_max",
     "limits.multi_read_ops_max",
+    "limits.set_watches_bytes_max",
+    "limits.watches_per_connection_max",
     "replication.linearizable_reads",
+    "sasl.every_user",
+    "sasl.keep_failed",
     "sasl.principal_rules",
     "sasl.remove_host",
     "sasl.remove_realm",
@@ -39,6 +44,7 @@ const SHARED_KEYS: [&str; 31] = [
     "sasl.super_users",
     "session.timeout_ms_max",
     "session.timeout_ms_min",
+    "tls.clients",
     "watch.replay",
 ];
 

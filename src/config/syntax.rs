@@ -312,9 +312,12 @@ pub(crate) const ACL_SCHEMES: Syntax<Vec<String>> = Syntax::Text {
 };
 
 pub(crate) const NODE_PATHS: Syntax<Vec<String>> = Syntax::Text {
-    allowed: "comma-separated paths of nodes other than /",
+    allowed: "comma-separated paths of nodes other than / and /other",
     parse: |text| {
-        let is_node = |path: &String| path != "/" && falconer_wire::path::validate(path);
+        // The metrics use the name `other` for all remaining paths.
+        let is_node = |path: &String| {
+            !["/", "/other"].contains(&&**path) && falconer_wire::path::validate(path)
+        };
         Some(parse_list(text)).filter(|paths| paths.iter().all(is_node))
     },
     show: |paths| show_list(paths),

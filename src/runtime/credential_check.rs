@@ -5,6 +5,8 @@
 
 use crate::peer::links::PeerCredentials;
 use falconer_client::TlsSettings;
+use falconer_client::config::jaas::{BadJaas, JaasSection};
+use falconer_client::config::text_file;
 use falconer_config::Settings;
 use std::fs::File;
 use std::path::PathBuf;
@@ -33,14 +35,9 @@ impl CredentialCheck {
             .kerberos
             .as_ref()
             .map(|service| service.keytab.clone());
-        checks.extend(keytab.map(|file| for_file("keytab", file)));
-        checks.extend(
-            config
-                .sasl
-                .jaas_file
-                .clone()
-                .map(|file| for_file("JAAS file", file)),
-        );
+        checks.extend(keytab.map(for_keytab));
+        let jaas_file = config.sasl.jaas_file.clone();
+        checks.extend(jaas_file.map(|file| for_jaas(file, config.sasl.jaas_section.clone())));
         CredentialCheck(checks)
     }
 
@@ -53,7 +50,9 @@ fn for_peers(config: Settings) -> Check {
     let mut parsed = Parsed(None);
     Box::new(move |unix_s| {
         let Ok(files) = config.read_link_files() else {
-            return Some("its peer secret or peer certificate files cannot be read".into());
+            return Some(
+                "its peer secret or peer certificate files are unreadable or not private".into(),
+            );
         };
         let parse = |files: &_| PeerCredentials::from_files(&config, files).ok();
         let Some(credentials) = parsed.of(files, unix_s, parse) else {
@@ -78,11 +77,24 @@ fn for_port(port: &'static str, tls: TlsSettings) -> Check {
     })
 }
 
-fn for_file(what: &'static str, file: PathBuf) -> Check {
+fn for_keytab(file: PathBuf) -> Check {
     Box::new(move |_| {
         File::open(&file)
             .err()
-            .map(|_| format!("its {what} cannot be read"))
+            .map(|_| "its keytab cannot be read".into())
+    })
+}
+
+fn for_jaas(file: PathBuf, section: String) -> Check {
+    Box::new(move |_| {
+        let Ok(text) = text_file::read(&file) else {
+            return Some("its JAAS file cannot be read".into());
+        };
+        match JaasSection::parse(&text, &section) {
+            // A server starts without its section.
+            Ok(_) | Err(BadJaas::NoSection(_)) => None,
+            Err(_) => Some("its JAAS file is not valid".into()),
+        }
     })
 }
 

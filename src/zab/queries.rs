@@ -107,6 +107,11 @@ impl Zab {
         self.cx.log.appended()
     }
 
+    /// Like [`Zab::appended`], but includes the batches that wait for a follower's log.
+    pub fn received(&self) -> LogPosition {
+        self.cx.log.received()
+    }
+
     /// Whether a batch in the log ends at `position`, with the same zxid and chain hash.
     pub fn has(&self, position: LogPosition) -> bool {
         self.cx.log.positions().has(position)

@@ -16,7 +16,6 @@ use crate::write_path::SYNC_SLOW_US;
 /// grow. See [`is_below`].
 const DISK_LOW: (u64, u64) = (10, 20 << 30);
 const DISK_OUT: (u64, u64) = (3, 2 << 30);
-/// p99 fsync latency above which a disk is reported as slow.
 /// A slow disk has recovered once its log writes have been fast for this long.
 const RECOVERED_MS_MIN: u64 = 6000;
 const FILES_LOW_PERCENT: u64 = 90;

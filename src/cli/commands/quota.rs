@@ -5,7 +5,7 @@ use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
 use crate::path;
 use crate::subtree::parents::create_shared_parents;
-use crate::subtree::walk::QUOTA_ROOT;
+use crate::subtree::walk::{QUOTA_ROOT, SYSTEM};
 use clap::Args;
 use falconer_runtime::logging::stderr_line;
 use falconer_tree::QuotaValues;
@@ -62,6 +62,11 @@ impl RunCommand for SetQuota {
             return Err(CliError::Usage(
                 "no server applies a quota on /: set one on each of its children".into(),
             ));
+        }
+        if path::below(SYSTEM, &connection.full_path(&self.path)).is_some() {
+            return Err(CliError::Usage(format!(
+                "a quota in {SYSTEM} would block other quotas"
+            )));
         }
         let sets_hard_limit = [self.nodes_hard, self.bytes_hard]
             .into_iter()

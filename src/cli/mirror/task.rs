@@ -398,7 +398,12 @@ impl<'a> MirrorTask<'a> {
         let listed = match self.acl_poll.list_some(&mut self.source, &self.excluded) {
             Err(error) if is_interruption(&error) => return Err(error),
             // A comparison decides what a missing or unreadable node means.
-            Err(_) => {
+            Err(error) => {
+                if matches!(error, CliError::Unreadable(_)) {
+                    stderr_line!(
+                        "the copies of these nodes keep their earlier data and ACLs: protect them on the target"
+                    );
+                }
                 self.compare_at = Instant::now();
                 return Ok(());
             }

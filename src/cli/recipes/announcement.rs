@@ -10,9 +10,6 @@ use falconer_wire::record::Stat;
 use falconer_wire::request::Request;
 use std::net::IpAddr;
 
-/// The lowest zxid that a leader issues.
-const FIRST_ZXID: i64 = 1 << 32;
-
 /// Replaces an earlier announcement in `election`, while the leader's node `own` exists.
 pub(super) fn announce(
     connection: &mut ClientConnection,
@@ -30,7 +27,9 @@ pub(super) fn announce(
         let (data, stat) = reply.reply().data_and_stat()?;
         if !is_replaceable(data.unwrap_or_default(), &stat) {
             let path = Escaped(election);
-            stderr_line!("{path} holds other data, so the leader's name is not written there");
+            stderr_line!(
+                "{path} holds other data, so the leader's name is not written there until it is emptied"
+            );
             return Ok(());
         }
 
@@ -64,11 +63,9 @@ fn is_replaceable(data: &[u8], stat: &Stat) -> bool {
     // Curator stores its host's address in a node that is created without data.
     let is_default = stat.version == 0 && text.parse::<IpAddr>().is_ok();
     let epoch = text.rsplit_once(' ').map(|(_, epoch)| epoch.parse::<i64>());
-    let is_announcement = match epoch {
-        // An epoch is the zxid of a child, unless the node was copied from another ensemble.
-        Some(Ok(epoch)) => (stat.czxid..stat.mzxid).contains(&epoch) || epoch >= FIRST_ZXID,
-        _ => false,
-    };
+    // An epoch is the zxid of a child, which was created before the announcement.
+    let is_announcement =
+        matches!(epoch, Some(Ok(epoch)) if (stat.czxid..stat.mzxid).contains(&epoch));
     text.is_empty() || is_default || is_announcement
 }
 
@@ -83,10 +80,10 @@ mod tests {
             mzxid: 20,
             ..Stat::default()
         };
-        for text in ["", "10.0.0.1", "anna 15", "anna b 4294967301"] {
+        for text in ["", "10.0.0.1", "anna 15", "anna b 19"] {
             assert!(is_replaceable(text.as_bytes(), &stat), "{text}");
         }
-        for text in ["replicas 3", "{\"a\": 15}", "4294967301"] {
+        for text in ["replicas 3", "{\"a\": 15}", "15", "updated 1799485200000"] {
             assert!(!is_replaceable(text.as_bytes(), &stat), "{text}");
         }
     }

@@ -120,7 +120,21 @@ impl BatchTimeline {
             self.log.commits.record(now_us - batch.ordered_us);
             last = Some(batch);
         }
-        last.filter(|batch| batch.zxid == zxid)
+        let logged = last.filter(|batch| batch.zxid == zxid);
+        logged.or_else(|| self.times_ahead_of_log(zxid, now_us))
+    }
+
+    /// Returns the times of a batch that other servers have committed while it waited for the log.
+    fn times_ahead_of_log(&self, zxid: Zxid, now_us: u64) -> Option<BatchTimes> {
+        let index = self.waiting.partition_point(|(last, _)| *last < zxid);
+        let (_, since_us) = self.waiting.get(index)?;
+        Some(BatchTimes {
+            zxid,
+            ordered_us: now_us,
+            log_wait_us: now_us - since_us,
+            durable_us: 0,
+            committed_us: now_us,
+        })
     }
 
     pub(crate) fn set_writing_snapshot(&mut self, is_writing: bool) {
@@ -159,6 +173,15 @@ mod tests {
         }
         let waits = [5, 8, 9].map(|zxid| timeline.end(Zxid(zxid), 100).unwrap().log_wait_us);
         assert_eq!(waits, [40, 60, 0]);
+    }
+
+    #[test]
+    fn a_batch_that_commits_ahead_of_the_log_has_waited_for_it() {
+        let mut timeline = BatchTimeline::default();
+        timeline.waits_for_log(Zxid(3), Zxid(1), 10);
+        timeline.waits_for_log(Zxid(5), Zxid(1), 30);
+        let waits = [3, 5].map(|zxid| timeline.end(Zxid(zxid), 100).unwrap().log_wait_us);
+        assert_eq!(waits, [90, 70]);
     }
 
     #[test]

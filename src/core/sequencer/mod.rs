@@ -452,7 +452,7 @@ impl Sequencer {
 
     /// Returns the last transaction that this server has proposed or received.
     pub(crate) fn last_ordered(&self) -> Zxid {
-        let received = self.cx.zab.appended().zxid;
+        let received = self.cx.zab.received().zxid;
         if self.leader.is_some() {
             received.max(self.cx.proposals.last())
         } else {

@@ -365,8 +365,13 @@ impl AdminHandler {
         let stats = self.aggregate(TAKE, &reports);
         self.history.record(&stats);
         self.refusals.record(stats.uptime_ms, &stats.counters);
-        self.write_path
-            .record(stats.uptime_ms, &stats.totals, stats.resources.threads());
+        let slow_syncs =
+            self.write_path
+                .record(stats.uptime_ms, &stats.totals, stats.resources.threads());
+        if let Some(slow) = slow_syncs {
+            let (p99_ms, beside_snapshot) = (slow.p99_ms, slow.is_beside_snapshot);
+            tracing::info!(p99_ms, beside_snapshot, "slow log writes");
+        }
         let failed_leader = reports.iter().find_map(|report| report.failed_leader);
         self.health.tick(&self.server, &stats, failed_leader);
         self.server.threads.tick(stats.uptime_ms);

@@ -53,7 +53,7 @@ pub(super) fn log(found: SlowClients) {
         let of_read = request.stages.filter(|_| !request.is_write);
         tracing::info!(
             operation = %request.operation,
-            path = request.path,
+            path = Some(request.path).filter(|path| !path.is_empty()),
             bytes = client.bytes,
             identity = Some(client.identity).filter(|identity| !identity.is_empty()),
             address = %request.address,

@@ -200,7 +200,7 @@ def test_every_copy_of_a_changing_tree_is_one_moment(make_server, tmp_path, seed
         words = command(f"/{name}{ROOT}".removeprefix(chroot))
         done = falconer(*words, "--server", target.hosts + chroot, code=None, **options)
         # A mirror copies the nodes first, and then has no room to advance a counter.
-        lacks_room = name == "mirror" and b"cannot advance the sequence counter: Quota" in done.stderr
+        lacks_room = name == "mirror" and b"raise the quota by one node" in done.stderr
         assert done.returncode == 0 or history.has_strict_acls() or lacks_room, done.stderr
         if done.returncode == 0:
             copy = without_job(snapshot(target, f"/{name}{ROOT}"))

@@ -196,6 +196,9 @@ def test_the_top_node_passes_between_chroots(server, kazoo, base):
 
     falconer("load", "/", "--server", f"{server.hosts}{base}/used", *ANN, stdin=dump, code=1)
     assert (kazoo.get(f"{base}/used")[0], kazoo.get_children(f"{base}/used")) == (b"other", [])
+    kazoo.create(f"{base}/busy/live", makepath=True)
+    assert b"is in use" in falconer("load", "/", "--server", f"{server.hosts}{base}/busy", *ANN, stdin=dump, code=1).stderr
+    assert kazoo.get_acls(f"{base}/busy")[1].aversion == 0
 
 
 def test_a_mirror_soon_protects_what_the_source_has_protected(server, kazoo, base):
@@ -217,4 +220,7 @@ def test_a_masked_id_and_a_quota_on_the_root_are_refused(server, kazoo, base):
     kazoo.set_acls(base, [*ANN_ACL, make_acl("world", "anyone", read=True)])
     masked = ",".join(run("getacl", base, "--server", server.hosts).split())
     assert "is masked" in run("setacl", base, masked, "--server", server.hosts, *ANN, code=2)
+    line = json.dumps({"path": "/", "acl": masked}).encode()
+    assert b"is masked" in falconer("load", f"{base}/copy", "--server", server.hosts, *ANN, stdin=line, code=2).stderr
+    assert "block other quotas" in run("setquota", "/zookeeper", "-N", 5, "--server", server.hosts, code=2)
     assert "no server applies" in run("setquota", "/", "-N", 5, "--server", server.hosts, code=2)

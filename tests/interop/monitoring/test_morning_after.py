@@ -7,6 +7,7 @@ import servers
 import wire
 from admin_client import request, wait_until_ready, with_admin_port
 from command_line import connected
+from on_call import Site, delayed_log
 from slow_links import slow_down_fsync
 from test_tls import tls_settings
 from wire import eventually
@@ -36,10 +37,10 @@ def test_a_slow_disk_shows_in_the_log_and_the_stages(make_server):
         for result in results:
             result.get()
         eventually(lambda: other.set("/other", b"") and logged(server, "wrote a snapshot"))
-        eventually(lambda: any(line["path"] == "/other" for line in logged(server, "slow request")))
+        eventually(lambda: any(line.get("path") == "/other" for line in logged(server, "slow request")))
 
     lines = logged(server, "slow request")
-    line = next(line for line in lines if line["path"] == "/other")
+    line = next(line for line in lines if line.get("path") == "/other")
     assert len(lines) < 10 and not re.search("private data|ann:password", server.log())
     assert (line["identity"], line["address"]) == ("digest:ann", "127.0.0.1")
     assert int(line["total_ms"]) >= int(line["log_ms"]) >= 120
@@ -49,6 +50,22 @@ def test_a_slow_disk_shows_in_the_log_and_the_stages(make_server):
     parts = [found[f'falconer_write_queue_seconds_sum{{part="{part}"}}'] for part in ("admission", "leader", "log_wait")]
     assert sum(parts) == pytest.approx(found['falconer_write_stage_seconds_sum{stage="queue"}'], rel=0.01)
     assert parts[2] > 0 and found["falconer_snapshot_bytes_total"] > 0
+
+
+@pytest.mark.time_limit(120)
+def test_a_follower_blames_its_own_slow_disk():
+    with Site() as site:
+        for server in site.servers:
+            server.prefix = ["env", "FALCONER_RUNTIME=epoll"]
+        [follower] = site.start().pick("follower")
+        with connected(follower.hosts) as client, delayed_log([follower], "200ms"):
+            eventually(lambda: client.set("/", b"") and logged(follower, "slow log writes"))
+            before = metrics(follower)
+            for _ in range(20):
+                client.set("/", b"")
+            grown = {name: value - before[name] for name, value in metrics(follower).items() if name in before}
+    assert grown['falconer_write_stage_seconds_count{stage="queue"}'] == 20
+    assert grown['falconer_write_queue_seconds_sum{part="log_wait"}'] + grown['falconer_write_stage_seconds_sum{stage="log"}'] > 0.04
 
 
 def test_a_threshold_of_zero_logs_nothing(make_server):

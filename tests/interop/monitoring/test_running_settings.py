@@ -46,6 +46,11 @@ def test_settings_that_differ_are_reported_and_hinder_nothing():
 def test_can_stop_needs_the_credentials_for_a_restart():
     with Site() as site:
         site.use_tls()
+        jaas = site.home / "jaas.conf"
+        jaas.touch(0o600)
+        logins = 'Server { org.apache.zookeeper.server.auth.DigestLoginModule required user_bob="pw"; };'
+        jaas.write_text(logins)
+        site.configure({"java.security.auth.login.config": jaas})
         site.start()
 
         def answer():
@@ -58,6 +63,10 @@ def test_can_stop_needs_the_credentials_for_a_restart():
         assert code == 1 and "peer secret" in why and str(site.home) not in why
         write_secret(site.servers[0], SECRET)
         assert answer()[0] == 0
+
+        jaas.write_text("Server {")
+        assert "JAAS" in answer()[1]
+        jaas.write_text(logins)
 
         site.issue(leaf=0)
         eventually(lambda: "expired" in answer()[1])

@@ -57,6 +57,10 @@ impl RejectedChange {
             None if *code == Code::NO_AUTH => CliError::Failed(format!(
                 "cannot advance the sequence counter of {path} without the create and delete permissions on it"
             )),
+            None if *code == Code::QUOTA_EXCEEDED => CliError::Failed(format!(
+                "cannot advance the sequence counter of {path}, because its hard quota has no room \
+                 for a temporary child: raise the quota by one node"
+            )),
             None => CliError::Failed(format!(
                 "cannot advance the sequence counter: {}",
                 CliError::refused(opcode::CREATE, *code, path)

@@ -12,6 +12,7 @@ use crate::terminal::progress::NodeProgress;
 use clap::Args;
 use falconer_runtime::logging::stderr_line;
 use falconer_tree::owner::NodeOwner;
+use falconer_wire::acl_text::check_unmasked;
 use falconer_wire::code::Code;
 use falconer_wire::record::Stat;
 use falconer_wire::request::opcode;
@@ -46,6 +47,8 @@ impl WriteOptions {
                 check_not_clickhouse(&entry.path)?;
             }
             entry.path = path::join(root, &entry.path);
+            check_unmasked(&entry.acl_list())
+                .map_err(|why| CliError::Usage(format!("{}: {why}", entry.path)))?;
         }
         let (mut plan, mut counter_gaps) = self.plan(connection, entries)?;
 
@@ -160,13 +163,19 @@ fn plan_root(
         stderr_line!("the data and the ACL of / are not copied, because it already exists");
         return Ok(());
     }
-    let conflict = || CliError::refused(opcode::CREATE, Code::NODE_EXISTS, path::ROOT);
     let live = read_nodes(connection, &[path::ROOT], NodeParts::ACL)?.remove(0);
-    let (live, _) = live.ok_or_else(conflict)?;
+    let missing = || CliError::refused(opcode::GET_DATA, Code::NO_NODE, path::ROOT);
+    let (live, stat) = live.ok_or_else(missing)?;
     let needs_data = has_data(&wanted) && wanted.data != live.data;
     let needs_acl = wanted.acl.is_some() && wanted.acl != live.acl;
-    if (needs_data && has_data(&live)) || (needs_acl && live.acl.is_some()) {
-        return Err(conflict());
+    // Another ACL could lock out the clients of the existing children.
+    let is_in_use = live.acl.is_some() || has_data(&live) || stat.num_children > 0;
+    if (needs_data && has_data(&live)) || (needs_acl && is_in_use) {
+        return Err(CliError::Failed(format!(
+            "the chroot {} is in use, and has other data or another ACL than the source's top node: \
+             make them equal, or copy to a new path. Nothing was changed",
+            connection.chroot()
+        )));
     }
     if needs_data {
         plan.set.push(SubtreeEntry {
