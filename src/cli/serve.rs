@@ -83,7 +83,12 @@ pub(crate) fn run(arguments: &Serve) -> ExitCode {
             return Exit::Usage.into();
         }
     };
-    let profile = arguments.settings.profile.as_deref().unwrap_or("default");
+    let profile = arguments
+        .settings
+        .profile
+        .as_ref()
+        .or(config.tuning.profile.as_ref());
+    let profile = profile.map_or("default", String::as_str);
     if arguments.settings.check {
         for warning in &warnings {
             stderr_line!("{warning}");

@@ -321,8 +321,8 @@ const INDIRECT: &[(&str, &str)] = &[
     ),
     (
         "metricsProvider.className",
-        "Sets `metrics.port` to 7000, for ZooKeeper's Prometheus provider. Any other class is \
-         ignored with a warning.",
+        "Sets `metrics.port` to 7000, for a class named `PrometheusMetricsProvider`, such as \
+         ZooKeeper's or Pulsar's. Any other class is ignored with a warning.",
     ),
     (
         "peerType",

@@ -84,6 +84,27 @@ fn load_sources(
     options: &LoadOptions,
     is_for_data_only: bool,
 ) -> Result<LoadedSettings, ConfigError> {
+    let mut loaded = load_over_profile(sources, options, is_for_data_only)?;
+    let Some(named) = &mut loaded.config.tuning.profile else {
+        return Ok(loaded);
+    };
+    if let Some(given) = &sources.profile {
+        named.clone_from(given);
+        return Ok(loaded);
+    }
+    // The other sources override the profile that they name, so they are read again.
+    let with_profile = ConfigSources {
+        profile: Some(named.clone()),
+        ..sources.clone()
+    };
+    load_over_profile(&with_profile, options, is_for_data_only)
+}
+
+fn load_over_profile(
+    sources: &ConfigSources,
+    options: &LoadOptions,
+    is_for_data_only: bool,
+) -> Result<LoadedSettings, ConfigError> {
     let file = match &sources.file {
         Some(path) => Some((path.as_path(), read(path)?)),
         None => None,

@@ -64,6 +64,9 @@ declare_settings! {
 
     /// Trade-offs between throughput, latency and CPU use.
     tuning: TuningSection {
+        /// Name or file of the profile, whose settings the configuration overrides. `--profile`
+        /// takes precedence.
+        profile: Option<String> = None, NAME_OR_EMPTY;
         /// Thread that applies committed writes to the tree. `shared` uses the sequencer's thread.
         /// `dedicated` uses a separate thread under load, so that the sequencer orders the next
         /// writes meanwhile. `auto` chooses `dedicated` if a core remains beside the sequencer and

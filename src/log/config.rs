@@ -19,7 +19,7 @@ pub struct LogConfig {
     /// milliseconds.
     pub write_bytes_max: u64,
     /// Logged payload after which a snapshot is due. Half to all of the last snapshot's size
-    /// applies instead if that is larger.
+    /// applies instead if that is larger. Twice the growth of the tree does not count.
     pub snapshot_payload_bytes: u64,
     /// Logged payload after which a snapshot is due, whatever the size of the tree.
     pub payload_bytes_max: u64,

@@ -662,7 +662,7 @@ impl Journal {
     /// Records the start of a snapshot, at a committed batch boundary after the snapshot in
     /// [`Journal::superblock`].
     pub fn snapshot_started(&mut self) {
-        self.space.schedule.on_started(self.now_ms);
+        self.space.snapshot_started(self.now_ms);
     }
 
     /// Records that the snapshot in progress was cancelled and its file removed, because the state

@@ -3,6 +3,9 @@
 //! A snapshot costs as much as the tree is large, so a large tree waits until its log has about
 //! that size too. Each server draws its thresholds anew for every snapshot, so that the voters do
 //! not write theirs together. Under heavy load it also rests between snapshots.
+//!
+//! Log that has become part of the tree would only move into the snapshot. So a growing tree waits
+//! until the last snapshot and the log have about twice the size of a new snapshot.
 
 use super::config::LogConfig;
 use super::verify::LogGrowth;
@@ -24,11 +27,15 @@ const REST_FACTOR: u64 = 9;
 /// The rest ends early when the log reaches this multiple of the threshold, which bounds the time
 /// of a restart.
 const RESTING_LOG_FACTOR: u64 = 2;
+/// A snapshot is worth its cost once it divides what a restart reads by this.
+const RECOVERY_FACTOR: u64 = 2;
 
 /// What the schedule needs to know about the files.
 #[derive(Clone, Copy)]
 pub(super) struct SnapshotFacts {
     pub last_bytes: u64,
+    /// How much the tree has grown since the last snapshot started.
+    pub grown_bytes: u64,
     pub segment_bytes: u64,
     /// The disk has room for more segments beside the snapshots.
     pub may_grow: bool,
@@ -105,13 +112,20 @@ impl SnapshotSchedule {
             .min(capacity_bytes);
         let has_large_txns = payload_bytes / txns.max(1) >= LARGE_TXN_BYTES;
         let is_small = last_bytes <= bytes_min.min(SMALL_SNAPSHOT_BYTES.max(payload_bytes));
-        payload_bytes
-            >= if has_large_txns {
-                due_bytes.max(extended_bytes.min(self.config.payload_bytes_max))
-            } else {
-                due_bytes
-            }
-            || frame_bytes / PADDING_FACTOR >= due_bytes
+        let due_payload_bytes = if has_large_txns {
+            due_bytes.max(extended_bytes)
+        } else {
+            due_bytes
+        };
+        let has_room = facts.may_grow && frame_bytes < capacity_bytes;
+        let kept_bytes = if has_room {
+            RECOVERY_FACTOR * facts.grown_bytes
+        } else {
+            0
+        };
+        payload_bytes >= config.payload_bytes_max
+            || payload_bytes.saturating_sub(kept_bytes) >= due_payload_bytes
+            || frame_bytes.saturating_sub(kept_bytes) / PADDING_FACTOR >= due_bytes
             || (is_small && txns >= config.snapshot_txns)
     }
 
@@ -158,6 +172,7 @@ mod tests {
 
     const LARGE: SnapshotFacts = SnapshotFacts {
         last_bytes: 4000 << 20,
+        grown_bytes: 0,
         segment_bytes: 64 << 20,
         may_grow: true,
     };
@@ -244,6 +259,28 @@ mod tests {
                 "{highest}"
             );
         }
+    }
+
+    #[test]
+    fn a_growing_tree_waits_as_far_as_the_disk_and_an_explicit_limit_allow() {
+        let grown = |mib: u64| SnapshotFacts {
+            grown_bytes: mib << 20,
+            ..LARGE
+        };
+        let mut schedule = schedule(1);
+        let steady_mib = due_mib(&mut schedule, LARGE, 300, 0);
+        assert_eq!(
+            due_mib(&mut schedule, grown(1000), 300, 0),
+            steady_mib + 2000
+        );
+        assert_eq!(due_mib(&mut schedule, grown(50_000), 300, 0), 999 * 64 / 2);
+        let full_disk = SnapshotFacts {
+            may_grow: false,
+            ..grown(1000)
+        };
+        assert_eq!(due_mib(&mut schedule, full_disk, 300, 0), steady_mib);
+        schedule.config.payload_bytes_max = 100 << 20;
+        assert_eq!(due_mib(&mut schedule, grown(1000), 300, 0), 100);
     }
 
     #[test]

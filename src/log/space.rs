@@ -56,6 +56,8 @@ pub(super) struct LogSpace {
     room: DiskRoom,
     /// The expected size of the next snapshot.
     tree_bytes: u64,
+    /// Its lowest value since the last snapshot started, or since this server did.
+    tree_bytes_min: u64,
     /// The part of a peer's snapshot that has yet to be stored.
     incoming_bytes: u64,
     /// See `Journal::set_reserve_in_use`.
@@ -100,6 +102,7 @@ impl LogSpace {
             is_superblock_missing: false,
             room: DiskRoom::default(),
             tree_bytes: 0,
+            tree_bytes_min: u64::MAX,
             incoming_bytes: 0,
             is_reserve_in_use: false,
             generation: recovered.generation,
@@ -255,6 +258,12 @@ impl LogSpace {
 
     pub(super) fn set_tree_bytes(&mut self, bytes: u64) {
         self.tree_bytes = bytes;
+        self.tree_bytes_min = self.tree_bytes_min.min(bytes);
+    }
+
+    pub(super) fn snapshot_started(&mut self, now_ms: u64) {
+        self.schedule.on_started(now_ms);
+        self.tree_bytes_min = self.tree_bytes;
     }
 
     pub(super) fn set_reserve_in_use(&mut self, is_in_use: bool) {
@@ -359,9 +368,16 @@ impl LogSpace {
         self.schedule.has_reached_minimum() && self.schedule.is_due(self.snapshot_facts(), now_ms)
     }
 
+    /// The second bound keeps a tree that has come from a peer's snapshot from counting as growth.
+    fn grown_bytes(&self) -> u64 {
+        let grown_bytes = self.tree_bytes.saturating_sub(self.tree_bytes_min);
+        grown_bytes.min(self.tree_bytes.saturating_sub(self.last_snapshot_bytes()))
+    }
+
     fn snapshot_facts(&self) -> SnapshotFacts {
         SnapshotFacts {
             last_bytes: self.last_snapshot_bytes(),
+            grown_bytes: self.grown_bytes(),
             segment_bytes: self.segment_bytes(),
             may_grow: self.may_grow(),
         }

@@ -218,6 +218,23 @@ fn profiles_load_and_default_changes_nothing() {
 }
 
 #[test]
+fn a_file_names_the_profile_that_it_overrides() {
+    let text = "tuning.profile = \"throughput\"\nclient.backlog = 7\n";
+    let config = load_text("f.toml", text).unwrap().config;
+    assert_eq!(
+        (config.tuning.wake_window_us, config.client.backlog),
+        (500, 7)
+    );
+    assert_eq!(
+        load_text("again.toml", &config.to_toml()).unwrap().config,
+        config
+    );
+    let from_zoo = zoo("dataDir=/d\nclientPort=1\ntuning.profile=throughput\n");
+    assert_eq!(from_zoo.tuning.wake_window_us, 500);
+    assert!(load_text("f.toml", "tuning.profile = \"fast\"\n").is_err());
+}
+
+#[test]
 fn the_output_of_check_round_trips() {
     let text = "dataDir=/a b\\\\\"c\nclientPort=1\nskipACL=yes\nDigestAuthenticationProvider.superDigest=super:hunter2\n";
     let config = zoo(text);

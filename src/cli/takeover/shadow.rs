@@ -181,9 +181,10 @@ impl ShadowArgs {
                 thread::spawn(move || (thread::sleep(FREE_DELAY), drop(follower)));
             }
         };
+        let profile = config.tuning.profile.clone();
         let options = ServeOptions {
             is_new: false,
-            profile: "default",
+            profile: profile.as_deref().unwrap_or("default"),
             prepared,
             reload: &reload,
             on_serving: &on_serving,
