@@ -27,6 +27,7 @@ pub mod obstacles;
 pub mod refusals;
 pub mod report;
 mod response;
+pub mod session_scope;
 pub mod sessions;
 mod severity;
 pub mod slow_log;

@@ -8,6 +8,7 @@ use super::integrity::IntegrityStatus;
 use super::namespaces::Namespaces;
 use super::obstacles::Obstacles;
 use super::refusals::Refusals;
+use super::session_scope::SessionScope;
 use super::threads::ThreadLoads;
 use super::top::LoadReport;
 use super::windows::{HistoryPoint, LatencyTotals, LatencyWindows};
@@ -154,7 +155,7 @@ pub struct ServerStats {
     pub identities: BTreeMap<i64, String>,
     /// The sessions that the admin port has opened. Filled in for the same command.
     pub internal_sessions: BTreeSet<i64>,
-    pub session_scope: crate::sessions::SessionScope,
+    pub session_scope: SessionScope,
     pub symptoms: Symptoms,
     pub snapshots_failed: u64,
     pub started_unix_s: u64,

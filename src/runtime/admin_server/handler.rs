@@ -8,7 +8,7 @@ use crate::credential_check::CredentialCheck;
 use crate::running_settings::SETTINGS_QUERY;
 use falconer_admin::api::{NodeWatchers, WATCHERS_MAX, Watcher};
 use falconer_admin::namespaces::Namespaces;
-use falconer_admin::sessions::SessionScope;
+use falconer_admin::session_scope::SessionScope;
 use falconer_admin::slow_log::SlowLog;
 use falconer_config::fourletter::{PEER_STATUS, STATUS, Whitelist};
 use falconer_host::names::{host_name, kernel_release};

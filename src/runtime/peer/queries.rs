@@ -12,7 +12,7 @@
 use super::fingerprints::SecretFingerprints;
 use crate::running_settings::SETTINGS_QUERY;
 use falconer_admin::fourletter;
-use falconer_admin::sessions::SessionScope;
+use falconer_admin::session_scope::SessionScope;
 use falconer_wire::limits::PEER_FRAME_BYTES_MAX;
 use falconer_zab::frame_kind::FrameKind;
 use falconer_zab::message::{Encode, EncodedPeerMessage, FieldWriter};
