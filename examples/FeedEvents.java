@@ -13,22 +13,21 @@ import java.util.Set;
 /**
  * Follows the change feed over server-sent events, and resumes on the next server after a failure. Needs only Java 25.
  *
- * <pre>java examples/FeedEvents.java URL,... PATH [POSITION]</pre>
+ * <pre>java examples/FeedEvents.java URL,... PATH [START]</pre>
  *
- * Prints the position, the name and the JSON of each event. For HTTPS, set the properties javax.net.ssl.*: see
- * docs/recipes/secured.md.
+ * START is now, snapshot, a position or a zxid. Prints the position, the name and the JSON of each event. For HTTPS, set the
+ * properties javax.net.ssl.*: see docs/recipes/secured.md.
  */
 public class FeedEvents {
     private static String position;
 
     public static void main(String[] args) throws InterruptedException {
         if (args.length < 2 || args.length > 3) {
-            System.err.println("usage: java FeedEvents.java URL,... PATH [POSITION]");
+            System.err.println("usage: java FeedEvents.java URL,... PATH [START]");
             System.exit(2);
         }
         String[] servers = args[0].split(",");
-        String route = "/api/feed?path=" + URLEncoder.encode(args[1], StandardCharsets.UTF_8).replace("+", "%20");
-        position = args.length == 3 ? args[2] : null;
+        String route = "/api/feed?path=" + encode(args[1]) + "&from=" + encode(args.length == 3 ? args[2] : "now");
         // Another server may retain more history, so a refusal is final only once the others have been tried.
         Set<String> refusing = new HashSet<>();
         for (int next = 0; ; next = (next + 1) % servers.length) {
@@ -44,7 +43,7 @@ public class FeedEvents {
                     refusing.clear();
                     readEvents(connection);
                 } else if (status != 429 && status < 500 && !refusing.add(servers[next])) {
-                    System.err.println(status == 410 ? "the position is lost" : "the server refuses the feed with status " + status);
+                    System.err.println("the server refuses the feed with status " + status + ": " + reason(connection));
                     System.exit(1);
                 }
                 connection.disconnect();
@@ -52,6 +51,16 @@ public class FeedEvents {
                 System.err.println(servers[next] + ": " + error.getMessage());
             }
             Thread.sleep(200);
+        }
+    }
+
+    private static String encode(String text) {
+        return URLEncoder.encode(text, StandardCharsets.UTF_8).replace("+", "%20");
+    }
+
+    private static String reason(HttpURLConnection connection) throws IOException {
+        try (var body = connection.getErrorStream()) {
+            return body == null ? "" : new String(body.readAllBytes(), StandardCharsets.UTF_8).strip();
         }
     }
 
@@ -63,9 +72,11 @@ public class FeedEvents {
                 String[] field = line.split(": ", 2);
                 if (field.length == 2) {
                     fields.put(field[0], field[1]);
-                } else if (line.isEmpty() && fields.containsKey("id")) {
-                    System.out.println(fields.get("id") + " " + fields.get("event") + " " + fields.get("data"));
-                    position = fields.remove("id");
+                } else if (line.isEmpty() && fields.containsKey("event")) {
+                    // The nodes of a snapshot have no position.
+                    System.out.println(fields.getOrDefault("id", "-") + " " + fields.get("event") + " " + fields.get("data"));
+                    position = fields.getOrDefault("id", position);
+                    fields.clear();
                 }
             }
         }

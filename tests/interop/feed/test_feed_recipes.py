@@ -126,3 +126,5 @@ def test_the_java_example_resumes_on_another_server_and_stops_at_a_lost_position
     assert paths() == ["/a b", *created]
     lost, printed = start("FeedEvents.java", ensemble.servers, "/a b", f"{1:016}-1-{1:016}")
     assert (lost.wait(60), printed()) == (1, [])
+    _, printed = start("FeedEvents.java", ensemble.servers[1:], "/a b", "snapshot")
+    wire.eventually(lambda: any(" snapshot_nodes " in line and created[-1] in line for line in printed()), within_s=60)

@@ -91,6 +91,7 @@ PREREQUISITES = {
     "locked-rings": Prerequisite(locks_rings, "use a kernel that counts io_uring as locked memory, such as Linux 6.18"),
     "ipv6": Prerequisite(has_ipv6, "give the loopback interface the address ::1"),
     "jdk": programs("java", "javac", package="jdk"),
+    "java-client": Prerequisite((TARGET.parent / "clients/java/target/dependency").exists, "run .ci/install java-client"),
     "debian-python": programs("/usr/bin/python3", package="debian-python"),
     "junit": Prerequisite(Path("/usr/share/java/junit-jupiter-engine.jar").exists, "run .ci/install junit"),
     "zookeeper": Prerequisite(
