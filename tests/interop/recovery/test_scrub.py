@@ -190,7 +190,7 @@ def test_a_standalone_server_reloads_its_files(make_server):
 
 
 def test_a_snapshot_of_a_corrupt_tree_is_discarded(make_server):
-    server = scrub_every(make_server({**servers.QUICK, "snapCount": 20}), 0).start()
+    server = scrub_every(make_server({**servers.QUICK, "snapCount": 40}), 0).start()
     create_victim(server)
     flip(server)
     assert read(server) != VALUE
