@@ -3,22 +3,17 @@ that leads the application. Needs `.ci/install solr`, whose distribution also co
 """
 
 import json
-import subprocess
-import time
 import urllib.parse
 import urllib.request
 from pathlib import Path
 
 import pytest
 import servers
-from kazoo.client import KazooClient
-from kazoo.exceptions import ConnectionLoss, NoNodeError
+from applications import JAVA, WAIT_S, Cluster, records, run
 from prerequisites import SOLR
 
 SOLR_JARS = f"{SOLR}/server/solr-webapp/webapp/WEB-INF/lib/*:{SOLR}/server/lib/ext/*"
 KAFKA_JARS = f"{SOLR}/cross-dc-manager/lib/*:{SOLR}/modules/cross-dc/lib/*:{SOLR_JARS}"
-JAVA = ["java", "-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
-WAIT_S = 300
 
 pytestmark = [
     pytest.mark.long_only(part="applications"),
@@ -27,62 +22,10 @@ pytestmark = [
 ]
 
 
-class Cluster:
-    """An ensemble, a client of it, and the application's processes by name."""
-
-    def __init__(self, directory: Path) -> None:
-        self.directory = directory
-        self.ensemble = servers.Ensemble(3, {**servers.QUICK, "tickTime": 2000}, apache=servers.ORACLE).list_client_ports()
-        self.client = KazooClient(self.ensemble.hosts)
-        self.nodes: dict[str, subprocess.Popen[bytes]] = {}
-
-    def spawn(self, name: str, command: list[str], cwd: Path | None = None) -> None:
-        with (self.directory / f"{name}.log").open("wb") as log:
-            self.nodes[name] = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=cwd)
-
-    def kill(self, name: str) -> None:
-        node = self.nodes.pop(name)
-        node.kill()
-        node.wait()
-
-    def wait_until(self, condition) -> None:
-        deadline = time.monotonic() + WAIT_S
-        while True:
-            try:
-                if condition():
-                    return
-            except (ConnectionLoss, NoNodeError):
-                pass
-            logs = {name: (self.directory / f"{name}.log").read_text()[-3000:] for name in self.nodes}
-            assert all(node.poll() is None for node in self.nodes.values()) and time.monotonic() < deadline, logs
-            time.sleep(0.5)
-
-    def read(self, path: str):
-        return json.loads(self.client.retry(self.client.get, path)[0])
-
-    def owners(self, path: str) -> dict[str, int]:
-        """Returns the session of each ephemeral child."""
-        children = self.client.retry(self.client.get_children, path)
-        return {name: self.client.retry(self.client.exists, f"{path}/{name}").ephemeralOwner for name in children}
-
-    def kill_ensemble_leader(self) -> None:
-        self.ensemble.leader().kill()
-        self.ensemble.leader()
-        self.wait_until(lambda: self.client.connected and self.client.sync("/"))
-
-
 @pytest.fixture
 def cluster(tmp_path):
-    cluster = Cluster(tmp_path)
-    try:
-        cluster.ensemble.start()
-        cluster.client.start()
+    with Cluster(tmp_path).running() as cluster:
         yield cluster
-    finally:
-        for name in list(cluster.nodes):
-            cluster.kill(name)
-        cluster.client.stop()
-        cluster.ensemble.remove()
 
 
 def test_kafka(cluster, tmp_path):
@@ -98,11 +41,8 @@ def test_kafka(cluster, tmp_path):
     def round_trip(topic, replicas, *old):
         brokers = ",".join(f"127.0.0.1:{ports[name]}" for name in cluster.nodes)
         program = Path(__file__).parent / "kafka/RoundTrip.java"
-        command = [*JAVA, "-cp", KAFKA_JARS, program, brokers, topic, str(replicas), *old]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S)
-        assert done.returncode == 0, done.stderr[-3000:]
-        records = [line.removeprefix("record ") for line in done.stdout.splitlines() if line.startswith("record ")]
-        assert records == [f"{name}-{partition}" for name in (topic, *old) for partition in range(4)]
+        output = run([*JAVA, "-cp", KAFKA_JARS, program, brokers, topic, str(replicas), *old])
+        assert records(output) == [f"{name}-{partition}" for name in (topic, *old) for partition in range(4)]
 
     cluster.wait_until(lambda: len(cluster.owners("/kafka/brokers/ids")) == 2)
     sessions = cluster.owners("/kafka/brokers/ids")
