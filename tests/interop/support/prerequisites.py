@@ -28,6 +28,7 @@ TARGET = servers.ROOT / "target"
 OBJECT_STORE_TOOLS = os.environ.get("OBJECT_STORE_TOOLS", str(TARGET / "object-store/bin"))
 SOLR = Path(os.environ.get("SOLR_DIR", TARGET / "solr/libexec/apache-solr"))
 PULSAR = TARGET / "pulsar/jars"
+HBASE = TARGET / "hbase/jars"
 RELEASES = sorted(path.name for path in (servers.ROOT / "tests/releases").iterdir() if path.is_dir())
 # Begins the reason of a permitted skip. The reason is all that the process which prints the summary learns from a worker.
 WAIVED = "waived: "
@@ -113,6 +114,7 @@ PREREQUISITES = {
     "clickhouse-server": programs("/usr/sbin/clickhouse-server", package="clickhouse-server"),
     "solr": Prerequisite(SOLR.exists, "run .ci/install solr, or set SOLR_DIR"),
     "pulsar": Prerequisite(PULSAR.exists, "run .ci/install pulsar"),
+    "hbase": Prerequisite(HBASE.exists, "run .ci/install hbase"),
     "examples": Prerequisite(
         lambda: os.environ.get("FALCONER_EXAMPLES"),
         "run cargo build --examples --features example-tls, and set FALCONER_EXAMPLES=$PWD/target/debug/examples",
