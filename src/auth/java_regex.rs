@@ -31,12 +31,11 @@ const ANCHORS: [(&str, &str); 5] = [
     (r"\z", r"\z"),
     (r"\Z", r"\z"),
 ];
-const OTHER_GROUPS: [(&str, &str); 6] = [
+const OTHER_GROUPS: [(&str, &str); 5] = [
     ("?=", "lookahead"),
     ("?!", "lookahead"),
     ("?<=", "lookbehind"),
     ("?<!", "lookbehind"),
-    ("?<", "a named group"),
     ("?>", "an atomic group"),
 ];
 
@@ -55,7 +54,8 @@ impl JavaRegex {
     }
 
     fn compile(translated: &str) -> Result<JavaRegex, String> {
-        let regex = Regex::new(translated).map_err(|_| "an invalid range, or too many repetitions");
+        let regex = Regex::new(translated)
+            .map_err(|_| "an invalid range, a repeated group name or too many repetitions");
         Ok(JavaRegex(regex?))
     }
 
@@ -189,6 +189,8 @@ impl Translator<'_> {
         }
         if self.take("?:") {
             self.out += "(?:";
+        } else if self.take("?<") {
+            self.group_name()?;
         } else if self.take("?") {
             return Err("a flag other than a leading `(?i)`".into());
         } else {
@@ -200,6 +202,17 @@ impl Translator<'_> {
         }
         self.out.push(')');
         Ok(may_be_empty)
+    }
+
+    fn group_name(&mut self) -> Result<(), String> {
+        let (name, rest) = self.rest.split_once('>').unwrap_or_default();
+        let starts_with_letter = name.starts_with(|c: char| c.is_ascii_alphabetic());
+        if !starts_with_letter || !name.chars().all(|c| c.is_ascii_alphanumeric()) {
+            return Err("an invalid group name".into());
+        }
+        self.out += &format!("(?<{name}>");
+        self.rest = rest;
+        Ok(())
     }
 
     fn quantifier(&mut self, is_atom_empty: bool) -> Result<bool, String> {
@@ -215,7 +228,7 @@ impl Translator<'_> {
             counted => minimum_of(&counted[1..length - 1]).ok_or("an invalid repetition")? == 0,
         };
         // The two engines end such a repetition at different points.
-        if is_atom_empty {
+        if is_atom_empty && quantifier != "?" {
             return Err("a quantifier on something that can be empty".into());
         }
         self.out += quantifier;
@@ -331,6 +344,7 @@ mod tests {
             (r"\\Q.", r"\Qx", "_"),
             (".*", "abc", "__"),
             ("b*", "abc", "_a__c_"),
+            ("(?<user>.*)?@", "a@b", "_b"),
             (r"\w", "aé1", "_é_"),
             (r"\d", "1٣", "_٣"),
             (r"\<a\>", "a<a>", "a_"),

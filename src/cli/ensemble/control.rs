@@ -12,10 +12,11 @@ use signal_hook::consts::{SIGKILL, SIGTERM};
 use std::io::{self, BufRead, Write};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const USAGE: &str = "expected `stop N`, `kill N`, `start N` or `leader`";
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+const START_WAIT: Duration = Duration::from_secs(30);
 const START_POLL: Duration = Duration::from_millis(10);
 
 /// Is dropped when a server is not running, or no longer.
@@ -101,9 +102,14 @@ impl Controller {
     fn start(&self, index: usize) -> Result<(), String> {
         let exited = self.request(index, ServerAction::Start);
         let member = &self.members[index];
+        let began = Instant::now();
         while exited.recv_timeout(START_POLL) == Err(RecvTimeoutError::Timeout) {
             if self.status(member).is_some() {
                 return Ok(());
+            }
+            // A test may have frozen it.
+            if began.elapsed() >= START_WAIT {
+                return Err(format!("server {} runs, but does not respond", member.id));
             }
         }
         Err(format!("server {} has failed to start", member.id))

@@ -1,5 +1,6 @@
 """What only the Java client has: its API, and ZooKeeper's properties for TLS and SASL."""
 
+import socket
 import subprocess
 
 import kdc
@@ -78,3 +79,20 @@ def test_sasl_with_kerberos(make_server, after_servers, monkeypatch, snapshot):
     properties = [f"java.security.auth.login.config={realm.home / 'jaas'}", f"java.security.krb5.conf={realm.configuration}"]
     assert snapshot(f"localhost:{server.port}", *properties) == "/last\n"
     assert snapshot(f"localhost:{server.port}", *properties, "zookeeper.sasl.client.username=unknown").startswith("Rejected: SASL")
+
+
+@pytest.mark.slow
+def test_a_silent_kdc_does_not_outlast_the_timeout(server, snapshot, tmp_path):
+    with socket.socket(type=socket.SOCK_DGRAM) as silent:
+        silent.bind(("127.0.0.1", 0))
+        realm = f"{kdc.REALM} = {{\nkdc = 127.0.0.1:{silent.getsockname()[1]}\n}}"
+        (tmp_path / "krb5").write_text(f"[libdefaults]\nkdc_timeout = 600s\n[realms]\n{realm}\n")
+        # One AES-256 key of alice, in the keytab format 0x502.
+        names = b"".join(len(name).to_bytes(2) + name.encode() for name in (kdc.REALM, "alice"))
+        entry = b"\0\1" + names + bytes.fromhex("00000001 00000000 01 0012 0020") + bytes(32)
+        (tmp_path / "keytab").write_bytes(b"\5\2" + len(entry).to_bytes(4) + entry)
+        keytab = f'useKeyTab=true keyTab="{tmp_path / "keytab"}" principal="alice@{kdc.REALM}"'
+        (tmp_path / "jaas").write_text(f"Client {{ com.sun.security.auth.module.Krb5LoginModule required {keytab}; }};")
+        properties = [f"java.security.auth.login.config={tmp_path / 'jaas'}", f"java.security.krb5.conf={tmp_path / 'krb5'}"]
+        assert snapshot(server.hosts, *properties).startswith("Unreachable: ")
+        assert silent.recv(1, socket.MSG_DONTWAIT)

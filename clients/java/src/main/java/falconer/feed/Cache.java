@@ -111,6 +111,12 @@ public final class Cache implements AutoCloseable {
         feed.close();
     }
 
+    private boolean isStopped() {
+        synchronized (tree) {
+            return failure != null;
+        }
+    }
+
     private void throwIfStopped() {
         if (failure != null) {
             throw failure;
@@ -126,7 +132,10 @@ public final class Cache implements AutoCloseable {
             }
             close();
         } catch (Throwable error) {
-            Feed.LOG.log(Level.ERROR, "the cache has stopped", error);
+            // A listener's read fails once the cache is closed.
+            if (!isStopped()) {
+                Feed.LOG.log(Level.ERROR, "the cache has stopped", error);
+            }
             stop(error instanceof FeedException known ? known : new FeedException("the cache has stopped: " + error, error));
         }
     }

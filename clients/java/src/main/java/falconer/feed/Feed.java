@@ -3,17 +3,24 @@ package falconer.feed;
 import java.io.IOException;
 import java.lang.System.Logger.Level;
 import java.net.InetSocketAddress;
+import java.net.Socket;
 import java.nio.BufferUnderflowException;
 import java.nio.channels.SocketChannel;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
+import java.util.concurrent.CancellationException;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Future;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
 import java.util.concurrent.locks.ReentrantLock;
 
 /**
- * Every event after a start, once and in order, from whichever server is available. {@link FeedOptions#open} creates it.
+ * Every event after a start, once and in order, from whichever server is available. {@link FeedOptions#open} creates it. One thread
+ * reads it. Any thread may close it, or ask for its position.
  *
  * {@snippet :
  * try (Feed feed = new FeedOptions("zk1:2181,zk2:2181/app", "/orders").checkpoint(file).open()) {
@@ -41,6 +48,7 @@ public final class Feed implements AutoCloseable {
     private EventReader events;
     /** A channel, because an interrupt does not end a read from a plain socket. */
     private volatile SocketChannel channel;
+    private volatile Future<Session> connecting;
     private volatile Position position;
     private volatile boolean isConnected;
 
@@ -166,14 +174,9 @@ public final class Feed implements AutoCloseable {
         return null;
     }
 
-    private Event read(InetSocketAddress server) throws IOException {
+    private Event read(InetSocketAddress server) throws IOException, InterruptedException {
         if (events == null) {
-            channel = SocketChannel.open();
-            // `close` may have missed this channel.
-            if (isClosed()) {
-                channel.close();
-            }
-            session = dialer.open(channel.socket(), server);
+            session = connect(server);
             if (checkpoint != null) {
                 checkpoint.identities().checkAndRecord(session.verifiedIdentities());
             }
@@ -184,15 +187,40 @@ public final class Feed implements AutoCloseable {
         return event;
     }
 
+    /** Connects on another thread, because nothing ends the wait for a name server or a KDC. */
+    private Session connect(InetSocketAddress server) throws IOException, InterruptedException {
+        channel = SocketChannel.open();
+        Socket socket = channel.socket();
+        var task = new FutureTask<>(() -> dialer.open(socket, server));
+        connecting = task;
+        // `close` may have missed this task.
+        if (isClosed()) {
+            task.cancel(false);
+        }
+        Thread.ofVirtual().name("falconer-connect").start(task);
+        try {
+            return task.get(dialer.timeout().toNanos(), TimeUnit.NANOSECONDS);
+        } catch (InterruptedException interrupt) {
+            disconnect();
+            throw interrupt;
+        } catch (TimeoutException | CancellationException error) {
+            throw new IOException("no session within the timeout", error);
+        } catch (ExecutionException wrapper) {
+            if (wrapper.getCause() instanceof FeedException refusal) {
+                throw refusal;
+            }
+            throw new IOException(wrapper.getCause());
+        }
+    }
+
     /** Leaves the output open where it can, so that the session can be ended. */
     private void wakeReader() {
+        if (connecting instanceof Future<Session> task) {
+            task.cancel(false);
+        }
         try {
-            if (channel instanceof SocketChannel current) {
-                if (current.isConnected()) {
-                    current.shutdownInput();
-                } else {
-                    current.close();
-                }
+            if (channel instanceof SocketChannel current && current.isConnected()) {
+                current.shutdownInput();
             }
         } catch (IOException error) {
             LOG.log(Level.DEBUG, "the connection was already closed", error);
