@@ -239,7 +239,9 @@ def results_of(make_server, seed, binaries):
 @pytest.mark.time_limit(1200)
 @pytest.mark.parametrize("seed", range(int(os.environ.get("RELEASE_SEEDS", "2"))))
 @pytest.mark.parametrize("release", [pytest.param(version, marks=pytest.mark.needs(f"release-{version}")) for version in RELEASES])
-def test_what_succeeded_on_a_release_succeeds_with_the_same_result(make_server, release, seed):
+def test_what_succeeded_on_a_release_succeeds_with_the_same_result(make_server, monkeypatch, release, seed):
+    # It waits for the zeros of the log segments.
+    monkeypatch.setattr(servers, "VARIABLES", {})
     halves, old, new = sequence(seed), RELEASES[release], servers.BINARY
     steps, expected = [*halves[0], *halves[1]], results_of(make_server, seed, [old, old])
     assert sum(succeeded for succeeded, _ in expected) > len(steps) // 2
