@@ -29,6 +29,9 @@ const REST_FACTOR: u64 = 9;
 const RESTING_LOG_FACTOR: u64 = 2;
 /// A snapshot is worth its cost once it divides what a restart reads by this.
 const RECOVERY_FACTOR: u64 = 2;
+/// Even the log of a growing tree ends at this multiple of the threshold, because creating its nodes
+/// again takes about 1.7 times as long as loading them.
+const GROWING_LOG_FACTOR: u64 = 4;
 
 /// What the schedule needs to know about the files.
 #[derive(Clone, Copy)]
@@ -118,7 +121,8 @@ impl SnapshotSchedule {
             due_bytes
         };
         let has_room = facts.may_grow && frame_bytes < capacity_bytes;
-        let kept_bytes = if has_room {
+        let is_bounded = payload_bytes < GROWING_LOG_FACTOR * bytes_min.max(drawn_bytes);
+        let kept_bytes = if has_room && is_bounded {
             RECOVERY_FACTOR * facts.grown_bytes
         } else {
             0
@@ -273,7 +277,9 @@ mod tests {
             due_mib(&mut schedule, grown(1000), 300, 0),
             steady_mib + 2000
         );
-        assert_eq!(due_mib(&mut schedule, grown(50_000), 300, 0), 999 * 64 / 2);
+        assert!(due_mib(&mut schedule, grown(50_000), 300, 0).abs_diff(4 * steady_mib) < 4);
+        schedule.config.slots_for_fallback = 200;
+        assert_eq!(due_mib(&mut schedule, grown(50_000), 300, 0), 200 * 64 / 2);
         let full_disk = SnapshotFacts {
             may_grow: false,
             ..grown(1000)
