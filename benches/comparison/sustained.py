@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 
 import servers
-from interleaved import (ETCD, LOG_ONLY, OTHER, THIS, ZOOKEEPER, Bench, Load, Report, Rounds, Service, Values, kernel_time_us, on_cpus,
+from interleaved import (ETCD, LOG_ONLY, THIS, ZOOKEEPER, Bench, Load, Report, Rounds, Service, Values, kernel_time_us, on_cpus,
                          other_cpus, process_time_us, run_time_us, settle)
 
 # Longer than any row, because a rival's generator is paused during the other contenders' rounds.
@@ -114,7 +114,7 @@ class RunningLoad:
         before = self.newest_snapshot()
         has_none = self.load.workload in READ_ONLY or self.service.name == LOG_ONLY
         # Each cycle multiplies the tree, so a few of them would fill the memory.
-        is_growing = self.load.workload == "create" and self.service.name in (THIS, OTHER)
+        is_growing = self.load.workload == "create" and self.service.name == THIS.lower()
         self.wait_until("a snapshot", lambda: has_none or is_growing or self.newest_snapshot() > before)
 
     def requests(self) -> int:
