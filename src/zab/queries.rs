@@ -33,6 +33,11 @@ impl Zab {
         self.cx.data_format()
     }
 
+    /// Like [`Zab::data_format`], but includes a promise that is still being written.
+    pub fn newest_data_format(&self) -> u16 {
+        self.cx.disk.newest_promise().version
+    }
+
     /// Returns the version that `peer` has advertised, or 0 if it is not connected.
     pub fn link_version(&self, peer: u16) -> u16 {
         self.cx.outbox.link_version(peer)

@@ -220,6 +220,8 @@ pub struct World {
     digests: BTreeMap<Zxid, u128>,
     /// The newest data format that any leader has used.
     version_led: u16,
+    /// The highest data format that a server has promised after it had met every member.
+    version_vetted: u16,
     /// Checksums of the counts in Keeper's `cversion`, by zxid.
     child_sets: BTreeMap<Zxid, u64>,
     faults_over: bool,
@@ -281,6 +283,7 @@ impl World {
             quiet: false,
             digests: BTreeMap::new(),
             version_led: 0,
+            version_vetted: 0,
             child_sets: BTreeMap::new(),
             faults_over: false,
             claimed_until_us: 0,
@@ -542,6 +545,7 @@ impl World {
         self.check_majority_commits(server, &process.pipeline);
         self.check_lease_closes(server, &mut process);
         self.report_durable_state(server, &mut process);
+        self.note_vetted_format(server, &process);
         let outs = std::mem::take(&mut process.outs);
         let leads = match process.pipeline.sequencer().zab().role_status() {
             RoleStatus::Leading { epoch, .. } => Some(epoch),
@@ -578,8 +582,18 @@ impl World {
         self.start_io(server);
     }
 
-    /// Asserts that the ensemble moves to a data format only if its leader has learned that every
-    /// member reads it (V2).
+    /// A candidate chooses the format, and its promise keeps that choice through a crash. So the
+    /// process that first leads with a format need not be the one that has met the members.
+    fn note_vetted_format(&mut self, server: u16, process: &SimProcess) {
+        let version = process.pipeline.sequencer().zab().newest_data_format();
+        let has_met = |member: u16| member == server || process.links.has_met(member);
+        if version > self.version_vetted && self.invariants.ensemble().servers().all(has_met) {
+            self.version_vetted = version;
+        }
+    }
+
+    /// Asserts that the ensemble moves to a data format only if the server that has chosen it has
+    /// learned that every member reads it (V2).
     fn check_data_format(&mut self, server: u16, process: &SimProcess) {
         let version = process.pipeline.superblock().version;
         if version <= self.version_led {
@@ -587,7 +601,7 @@ impl World {
         }
         self.version_led = version;
         // A new data directory starts with it.
-        if version == data_format::FIRST {
+        if version == data_format::FIRST || version <= self.version_vetted {
             return;
         }
         // A bootstrap waits for no observer, and in a declared ensemble only for a majority.

@@ -65,6 +65,11 @@ impl DiskIdentity {
         self.writing.is_some()
     }
 
+    /// Returns the promise that is being written, or else the durable one.
+    pub(crate) fn newest_promise(&self) -> EpochPromise {
+        self.writing.unwrap_or(self.promise)
+    }
+
     pub(crate) fn start_promise(&mut self, promise: EpochPromise) {
         assert!(self.writing.is_none() && promise.epoch >= self.promise.epoch);
         self.writing = Some(promise);
