@@ -504,22 +504,31 @@ fn a_multi_read_response_is_bounded() {
 
     server.call(one, &get("/keeper/api_version", false));
     let (header, body) = server.call(one, &read);
-    let Response::Multi(results) =
-        Response::decode(opcode::MULTI_READ, &mut JuteReader::new(&body)).unwrap()
-    else {
-        panic!()
-    };
-    let fit = results.iter().filter(|one| one.result.is_ok()).count();
-    assert_eq!(
-        (header.err, results.len(), fit),
-        (Code::OK, 101, GATHERED_BYTES_MAX / (1_000_000 + 81) + 1)
-    );
+    let codes = codes_for_keeper(&body);
+    let fit = GATHERED_BYTES_MAX / (1_000_000 + 81);
+    assert_eq!((header.err, codes.len()), (Code::OK, 101));
+    assert!(codes[..fit].iter().all(|code| *code == Code::OK));
     assert!(
-        results[fit - 1..100]
+        codes[fit..100]
             .iter()
-            .all(|one| matches!(one.result, Err(Code::BAD_ARGUMENTS)))
+            .all(|code| *code == Code::BAD_ARGUMENTS)
     );
-    assert!(results[100].result.is_ok(), "a small result still fits");
+    assert_eq!(codes[100], Code::OK, "a small result still fits");
+}
+
+/// Decodes a multiRead of getData as Keeper's clients get it: a failed read has no record.
+fn codes_for_keeper(body: &[u8]) -> Vec<Code> {
+    let mut reader = JuteReader::new(body);
+    let mut codes = Vec::new();
+    while reader.i32().unwrap() == opcode::GET_DATA {
+        assert!(!reader.bool().unwrap());
+        let code = Code(reader.i32().unwrap());
+        if code == Code::OK {
+            Response::decode(opcode::GET_DATA, &mut reader).unwrap();
+        }
+        codes.push(code);
+    }
+    codes
 }
 
 #[test]
