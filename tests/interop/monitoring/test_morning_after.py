@@ -37,7 +37,7 @@ def test_a_slow_disk_shows_in_the_log_and_the_stages(make_server):
         for result in results:
             result.get()
         eventually(lambda: other.set("/other", b"") and logged(server, "wrote a snapshot"))
-        eventually(lambda: any(line.get("path") == "/other" for line in logged(server, "slow request")))
+        eventually(lambda: other.set("/other", b"") and any(line.get("path") == "/other" for line in logged(server, "slow request")))
 
     lines = logged(server, "slow request")
     line = next(line for line in lines if line.get("path") == "/other")
@@ -85,8 +85,14 @@ def test_a_long_list_is_logged_as_a_read_that_did_not_queue(make_server):
     for start in range(0, 100_000, 10_000):
         session.multi(*((wire.CREATE, wire.create_record(f"/wide/{number}")) for number in range(start, start + 10_000)))
     with connected(server.hosts) as reader:
-        reader.get_children("/wide")
-        [line] = eventually(lambda: [line for line in logged(server, "slow request") if line["operation"] == "get_children"])
+
+        def logged_lists():
+            # A session's first line may be about its creation. The new child keeps the list from being cached.
+            session.create("/wide/new-", flags=wire.SEQUENTIAL)
+            reader.get_children("/wide")
+            return [line for line in logged(server, "slow request") if line["operation"] == "get_children"]
+
+        line = eventually(logged_lists, every_s=0.5)[0]
     assert line["path"] == "/wide" and int(line["bytes"]) > 800_000
     assert int(line["queue_ms"]) == 0 < int(line["send_ms"])
 
