@@ -61,11 +61,15 @@ def test_a_follower_blames_its_own_slow_disk():
         with connected(follower.hosts) as client, delayed_log([follower], "200ms"):
             eventually(lambda: client.set("/", b"") and logged(follower, "slow log writes"))
             before = metrics(follower)
+
+            def grown(name):
+                return metrics(follower)[name] - before[name]
+
             for _ in range(20):
                 client.set("/", b"")
-            grown = {name: value - before[name] for name, value in metrics(follower).items() if name in before}
-    assert grown['falconer_write_stage_seconds_count{stage="queue"}'] == 20
-    assert grown['falconer_write_queue_seconds_sum{part="log_wait"}'] + grown['falconer_write_stage_seconds_sum{stage="log"}'] > 0.04
+            assert grown('falconer_write_stage_seconds_count{stage="queue"}') == 20
+            # Writes wait only early in each log write. Later ones commit ahead of the log.
+            eventually(lambda: client.set("/", b"") and grown('falconer_write_queue_seconds_sum{part="log_wait"}') > 0.04)
 
 
 def test_a_threshold_of_zero_logs_nothing(make_server):
