@@ -15,6 +15,7 @@ import pytest
 import servers
 from feed_clients import CONSUMERS
 from feed_consumer import ANN, SETTINGS, connect, kill_and_restart
+from wire import eventually
 
 KILLS = int(os.environ.get("FEED_KILLS", "3"))
 pytestmark = [
@@ -43,6 +44,12 @@ def other(language):
     return next(name for name in CONSUMERS if name != language)
 
 
+def leader_beside(ensemble, frozen):
+    """A server may answer for a moment after SIGSTOP."""
+    others = [server for server in ensemble.servers if server is not frozen]
+    return eventually(lambda: next((server for server in others if servers.mode(server) == "leader"), None))
+
+
 @pytest.mark.time_limit(120 + 5 * KILLS)
 def test_kills_and_frozen_servers_lose_and_repeat_nothing(language, after_servers, tmp_path):
     ensemble, rng = servers.Ensemble(3, SETTINGS), random.Random(1)
@@ -65,9 +72,10 @@ def test_kills_and_frozen_servers_lose_and_repeat_nothing(language, after_server
         # One of them is the consumer's.
         for frozen in ensemble.servers:
             frozen.child.send_signal(signal.SIGSTOP)
-            write_and_read(ensemble.leader())
+            write_and_read(leader_beside(ensemble, frozen))
             frozen.child.send_signal(signal.SIGCONT)
-            ensemble.wait_until_serving(frozen)
+            # It may still take itself for the leader.
+            eventually(lambda frozen=frozen: servers.mode(frozen) == "follower")
 
 
 def test_a_checkpoint_passes_to_the_other_client_but_is_never_shared(language, server, client, base, tmp_path):
