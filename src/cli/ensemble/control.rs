@@ -61,7 +61,7 @@ impl Controller {
         builder.spawn(move || self.run()).map(drop)
     }
 
-    /// Executes commands until the input ends or nobody reads the responses, and then ends the
+    /// Executes commands until the input ends or standard output is closed, and then ends the
     /// ensemble.
     fn run(self) {
         for line in io::stdin().lock().split(b'\n').map_while(Result::ok) {

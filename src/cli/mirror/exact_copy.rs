@@ -16,7 +16,7 @@ use crate::path::{ROOT, join};
 use crate::subtree::continuity::{Continuity, NodeStamp};
 use crate::subtree::transfer::sequence::{counter, parent, suffix};
 use crate::subtree::transfer::{NodeParts, READ_AT_ONCE, read_nodes, stats};
-use crate::subtree::walk::{SYSTEM, SubtreeWalk, WalkedNode};
+use crate::subtree::walk::{QUOTA_ROOT, SYSTEM, SubtreeWalk, WalkedNode};
 use falconer_runtime::logging::stderr_line;
 use falconer_tree::owner::NodeOwner;
 use falconer_tree::path::CONFIG;
@@ -24,8 +24,6 @@ use falconer_wire::code::Code;
 use falconer_wire::record::{Acl, Stat};
 use falconer_zookeeper::{ZkAclId, ZkNode, ZkPersistedStat, ZkTree};
 use std::collections::{BTreeMap, HashMap};
-
-const QUOTAS: &str = "/zookeeper/quota";
 
 struct CopiedNode {
     /// As listed before the other fields were read, so that the next pass notices a write in
@@ -275,7 +273,7 @@ impl ExactCopy {
                 server.name
             )));
         }
-        let has_quotas = stats(&mut server.connection, &[QUOTAS.into()], false)?[0].is_some();
+        let has_quotas = stats(&mut server.connection, &[QUOTA_ROOT.into()], false)?[0].is_some();
         let is_keeper = is_keeper(server)?;
         let mut counters = BTreeMap::new();
         let seems_converted = is_keeper && self.is_converted_keeper(has_quotas, &counters);
@@ -393,7 +391,7 @@ impl ExactCopy {
             };
             tree.insert(&path, ZkNode { data, acl, stat });
         }
-        for path in [SYSTEM, QUOTAS] {
+        for path in [SYSTEM, QUOTA_ROOT] {
             tree.insert(
                 path,
                 ZkNode {
@@ -422,12 +420,12 @@ fn lost_data(server: &MirrorEndpoint, why: &str) -> CliError {
 /// Returns the subtree at `top` and that of its quotas.
 fn roots(top: &str) -> Vec<String> {
     std::iter::once(top.to_owned())
-        .chain((top != ROOT).then(|| join(QUOTAS, top)))
+        .chain((top != ROOT).then(|| join(QUOTA_ROOT, top)))
         .collect()
 }
 
 fn is_quota_usage(path: &str) -> bool {
-    path.starts_with(QUOTAS) && path.ends_with("/zookeeper_stats")
+    path.starts_with(QUOTA_ROOT) && path.ends_with("/zookeeper_stats")
 }
 
 #[cfg(test)]

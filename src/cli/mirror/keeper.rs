@@ -58,12 +58,8 @@ pub(super) fn has_system_nodes(server: &mut ClientConnection) -> Result<bool, Cl
 /// Returns true if the server is Keeper: it has a built-in [`KEEPER`], or lacks the node that
 /// ZooKeeper and Falconer always have.
 pub(super) fn is_keeper(server: &mut MirrorEndpoint) -> Result<bool, CliError> {
-    let stats = stats(
-        &mut server.connection,
-        &[KEEPER.into(), SYSTEM.into()],
-        false,
-    )?;
-    Ok(stats[0].is_some_and(|stat| stat.czxid == 0) || stats[1].is_none())
+    let connection = &mut server.connection;
+    Ok(has_built_in_node(connection)? || stats(connection, &[SYSTEM.into()], false)?[0].is_none())
 }
 
 /// Fails for a path that Keeper accepts but Falconer does not, under any setting.

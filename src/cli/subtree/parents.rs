@@ -95,7 +95,7 @@ impl NewParents {
         Ok(parents)
     }
 
-    /// Fails if nobody could ever change an ACL that the user has not chosen. A default server has
+    /// Fails if a derived ACL would grant the admin permission to no identity. A default server has
     /// no super user.
     fn check_administrable(&self, connection: &mut ClientConnection) -> Result<(), CliError> {
         let Some(outermost) = self.paths.first().filter(|_| self.admits_caller) else {
@@ -108,7 +108,7 @@ impl NewParents {
             return Ok(());
         }
         Err(CliError::Usage(format!(
-            "the missing parent {outermost} would get an ACL that nobody can change: choose its ACL \
+            "the missing parent {outermost} would get an ACL without the admin permission: choose its ACL \
              with --acl, or authenticate. Nothing was changed"
         )))
     }

@@ -146,7 +146,7 @@ def test_an_undo_in_steps_gives_back_the_versions(server, kazoo, base, tmp_path)
     assert [kazoo.exists(f"{base}/table/{number}").version for number in range(4)] == [0, 1, 2, 3]
 
 
-def test_a_node_that_nobody_may_write_is_restored_without_its_version(server, kazoo, base, tmp_path):
+def test_a_read_only_node_is_restored_without_its_version(server, kazoo, base, tmp_path):
     set_often(kazoo, f"{base}/table/frozen", b"x", 2)
     set_often(kazoo, f"{base}/table/open", b"x", 2)
     kazoo.set_acls(f"{base}/table/frozen", [make_acl("world", "anyone", read=True)])
@@ -165,7 +165,7 @@ def test_a_tree_of_clickhouse_needs_reset_versions(server, kazoo, base, command)
     assert kazoo.exists(f"{base}/copy/block_numbers")
 
 
-def test_no_parent_is_invented_that_nobody_can_administer(server, kazoo, base):
+def test_no_parent_is_created_without_the_admin_permission(server, kazoo, base):
     words = ("create", "-p", f"{base}/app/version", "1", "world:anyone:r", "--server", server.hosts)
     assert "--acl" in run(*words, code=2)
     assert not kazoo.exists(f"{base}/app")

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.falconer_only("these are Falconer's own commands")
 SUPER = {"DigestAuthenticationProvider.superDigest": make_digest_acl_credential("super", "secret")}
 ANN, BOB, WRITER = (make_digest_acl(name, "secret", all=True) for name in ("ann", "bob", "writer"))
 CALLERS = {"anonymous": [], "writer": ["--auth", "digest:writer:secret"]}
-# No command invents a parent that nobody can administer.
+# No command creates a parent without the admin permission.
 REMOTE_ADMIN = make_acl("ip", "10.0.0.1", admin=True)
 ANN_TEXT = f"digest:{ANN.id.id}:cdrwa"
 READS = (wire.EXISTS, wire.GET_DATA, wire.GET_ACL, wire.GET_CHILDREN, wire.GET_CHILDREN2, wire.SYNC, wire.AUTH, wire.ADD_WATCH)

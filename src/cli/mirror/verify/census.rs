@@ -13,7 +13,7 @@ use crate::mirror::report::ProgressTimer;
 use crate::mirror::wrapped_counters::{self, CountingNode, GivenCounter, HighestNumbers, WRAP};
 use crate::path::{ROOT, below, join};
 use crate::subtree::transfer::sequence::{counter, parent};
-use crate::subtree::walk::{SubtreeWalk, typed_stat};
+use crate::subtree::walk::{QUOTA_ROOT, SubtreeWalk, typed_stat};
 use falconer_runtime::logging::stderr_line;
 use falconer_tree::path::CONFIG;
 use falconer_wire::acl_text::check_unmasked;
@@ -25,7 +25,6 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 use xxhash_rust::xxh3::xxh3_128;
 
-pub(super) const QUOTAS: &str = "/zookeeper/quota";
 /// The most requests that one node takes.
 const REQUESTS_PER_NODE: usize = 3;
 
@@ -119,7 +118,7 @@ impl TreeReader {
         let top = self.server.top.clone();
         let mut roots = vec![top.clone()];
         if top != ROOT {
-            let quotas = join(QUOTAS, &top);
+            let quotas = join(QUOTA_ROOT, &top);
             let exist = self
                 .server
                 .connection
@@ -262,7 +261,7 @@ impl TreeReader {
         if std::mem::replace(&mut self.zxid, zxid) == zxid {
             return Ok(false);
         }
-        let quotas = join(QUOTAS, &census.top);
+        let quotas = join(QUOTA_ROOT, &census.top);
         if census.top != ROOT
             && !census.nodes.contains_key(quotas.as_str())
             && !is_missing(&self.server.connection.call_all(&[exists(&quotas)])?[0])

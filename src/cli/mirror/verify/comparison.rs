@@ -1,10 +1,10 @@
 //! Classifies every node of the source and the target as equal, different or excluded. Performs no
 //! I/O.
 
-use super::census::{Census, CensusNode, QUOTAS};
+use super::census::{Census, CensusNode};
 use super::reaped::ReapedNodes;
 use crate::path::{ROOT, below};
-use crate::subtree::walk::SYSTEM;
+use crate::subtree::walk::{QUOTA_ROOT, SYSTEM};
 use falconer_tree::owner::NodeOwner;
 use falconer_tree::path::CONFIG;
 use std::ops::Bound;
@@ -94,7 +94,7 @@ impl Comparison {
         {
             match &**path {
                 CONFIG => result.exclude(path, "each ensemble has its own membership"),
-                SYSTEM | QUOTAS if node.stat.czxid == 0 => {
+                SYSTEM | QUOTA_ROOT if node.stat.czxid == 0 => {
                     result.exclude(path, "the source has no such system node")
                 }
                 _ if reaped.contains(path) => result.exclude(
@@ -213,7 +213,7 @@ fn differing_fields(node: &CensusNode, copy: &CensusNode, is_keeper: bool) -> Ve
 
 /// Returns the root of the limited subtree, if `path` holds a quota's usage.
 fn quota_of_usage(path: &str) -> Option<&str> {
-    below(QUOTAS, path.strip_suffix("/zookeeper_stats")?)
+    below(QUOTA_ROOT, path.strip_suffix("/zookeeper_stats")?)
 }
 
 /// Whether the source has ephemeral nodes, and the usage in `copy` is that of the target's subtree
