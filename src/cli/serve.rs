@@ -10,8 +10,8 @@ use falconer_config::{
     ConfigError, ConfigSources, LoadOptions, LoadedSettings, SettingFlag, Settings,
 };
 use falconer_log::superblock::{self, Superblock};
+use falconer_runtime::data_dir::ReadOnlyDisk;
 use falconer_runtime::logging::{self, stderr_line};
-use falconer_runtime::os::files::ReadOnlyDisk;
 use falconer_runtime::{Endpoints, ServeOptions, StartError};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

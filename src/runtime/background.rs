@@ -4,9 +4,9 @@
 //! Results are posted to the requesting core. A fatal disk error ends the process.
 
 use crate::control::{CoreMessage, PipelineMessage, ServerShared};
+use crate::data_dir::FileDisk;
 use crate::lifecycle::{die, give_up, restart};
 use crate::os::abort::AbortOnPanic;
-use crate::os::files::FileDisk;
 use crate::os::{allocator, memory, sys};
 use crate::preload::{HUGE_PAGES_FROM_BYTES, run_on_all_cpus};
 use falconer_config::thread_names::APPLY_THREAD;

@@ -1,7 +1,7 @@
 //! Translates the server's configuration into the configuration of each state machine.
 
 use crate::control::ServerShared;
-use crate::os::files::FileDisk;
+use crate::data_dir::FileDisk;
 use crate::os::sys;
 use crate::os::sys::server_hash_seed;
 use crate::resources::ResourcePlan;

@@ -5,12 +5,12 @@
 //! the tree; the other cores wait for their view of it. A panic on any core aborts the process.
 
 use crate::core_config::{log_config, sequencer_config, shard_config, tick_ms};
+use crate::data_dir::FileDisk;
 use crate::event_loop::core_loop::CoreLoop;
 use crate::event_loop::pipeline::{PipelineChannels, PipelineDriver};
 use crate::event_loop::shard::{ShardChannels, ShardDriver};
 use crate::lifecycle::{LifecycleEvent, StartError};
 use crate::os::abort::AbortOnPanic;
-use crate::os::files::FileDisk;
 use crate::os::sys;
 use crate::os::sys::server_hash_seed;
 use crate::preload::{SnapshotPreload, replay_log};

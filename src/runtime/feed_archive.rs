@@ -2,8 +2,8 @@
 //! and rebuild older ones.
 
 use crate::control::{CoreMessage, PipelineMessage, ServerShared};
+use crate::data_dir::FileDisk;
 use crate::os::abort::AbortOnPanic;
-use crate::os::files::FileDisk;
 use crate::os::{allocator, memory, sys};
 use falconer_core::feed::{
     ArchiveRead, ArchiveSource, Backfill, BackfillHost, ChangeFileLimits, FeedArchive,

@@ -4,9 +4,9 @@
 //! `superseded` and exits. It then exits at startup while its data has that id, so a quarantine
 //! lifts the fence, and so does deleting the file.
 
+use crate::data_dir::FileDisk;
 use crate::lifecycle::EXIT_CORRUPT;
 use crate::logging;
-use crate::os::files::FileDisk;
 use falconer_log::disk::{Disk, Errno};
 use std::sync::{Arc, Mutex};
 

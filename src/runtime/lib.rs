@@ -20,6 +20,7 @@ mod control;
 mod core_config;
 mod core_thread;
 mod credential_check;
+pub mod data_dir;
 mod event_loop;
 mod feed_archive;
 mod fence;

@@ -2,10 +2,10 @@
 //! and fatal exits.
 
 use crate::certificates::CertificatesError;
+use crate::data_dir::{FilesError, io_remedy, setup_remedy};
 use crate::kerberos::KerberosError;
 use crate::logging;
 use crate::membership_file::MembershipFileError;
-use crate::os::files::{FilesError, io_remedy, setup_remedy};
 use crate::os::listener::ListenError;
 use crate::os::sys;
 use crate::peer::links::PeerConnectorError;

@@ -5,8 +5,8 @@
 //! Chunks and batches are applied while the next ones are read and verified, and nodes are linked
 //! on all CPUs. A process that has just written the directory passes its tree instead.
 
+use crate::data_dir::FileDisk;
 use crate::lifecycle::StartError;
-use crate::os::files::FileDisk;
 use crate::os::sys::server_hash_seed;
 use crate::os::{memory, sys};
 use crate::progress::{LoadPhase, LoadProgress};

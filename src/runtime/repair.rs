@@ -4,9 +4,9 @@
 //! The record outlives the restart. It feeds `status` and the metrics, and keeps a recurring fault
 //! from filling the disk with quarantines.
 
+use crate::data_dir::{FileDisk, FilesError};
 use crate::lifecycle::{EXIT_CORRUPT, StartError, die, give_up, restart};
 use crate::logging;
-use crate::os::files::{FileDisk, FilesError};
 use falconer_admin::integrity::{REPAIR_FILE, RepairRecord};
 use falconer_config::Settings;
 use falconer_core::integrity::{Corruption, IntegrityConfig, Repair};

@@ -17,7 +17,7 @@ use falconer_log::disk::Errno;
 use falconer_log::inspect::{self, SegmentItem};
 use falconer_log::segment;
 use falconer_log::superblock::{self, Superblock};
-use falconer_runtime::os::files::ReadOnlyDisk;
+use falconer_runtime::data_dir::ReadOnlyDisk;
 use falconer_tree::path;
 use falconer_wire::batch::Batch;
 use falconer_wire::record::Stat;

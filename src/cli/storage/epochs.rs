@@ -4,7 +4,7 @@
 
 use falconer_core::pipeline::new_data_dir::{REQUESTED_EPOCH_MAX, birth_epoch};
 use falconer_log::superblock::Superblock;
-use falconer_runtime::os::files::ReadOnlyDisk;
+use falconer_runtime::data_dir::ReadOnlyDisk;
 use falconer_wire::zxid::Zxid;
 use std::path::Path;
 use std::time::UNIX_EPOCH;

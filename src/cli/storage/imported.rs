@@ -6,7 +6,7 @@
 use crate::storage::epochs;
 use crate::storage::new_data_dir::{NewDataDirError, local_options};
 use falconer_core::pipeline::new_data_dir::{NewDataDir, UnsealedDataDir};
-use falconer_runtime::os::files::FileDisk;
+use falconer_runtime::data_dir::FileDisk;
 use falconer_tree::TreeState;
 use falconer_wire::batch::LogPosition;
 use falconer_zookeeper::{TreeSummary, ZkTreeRecords};

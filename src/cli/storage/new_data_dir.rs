@@ -8,8 +8,8 @@ use falconer_core::pipeline::new_data_dir::{
 use falconer_log::initial::discard_unsealed_takeover;
 use falconer_log::recovery::{self, RecoveryError};
 use falconer_log::snapshot;
+use falconer_runtime::data_dir::FileDisk;
 use falconer_runtime::hash_seed;
-use falconer_runtime::os::files::FileDisk;
 use falconer_tree::TreeState;
 use falconer_wire::limits::SEGMENT_BYTES;
 use falconer_wire::zxid::Zxid;

@@ -14,7 +14,7 @@ use falconer_log::disk::{Disk, Errno};
 use falconer_log::initial::{InitialLog, TAKEOVER_MARKER, discard_unfinished};
 use falconer_log::recovery::{self, RecoveredLog, RecoveryError};
 use falconer_runtime::PreparedData;
-use falconer_runtime::os::files::FileDisk;
+use falconer_runtime::data_dir::FileDisk;
 use falconer_tree::TreeState;
 use falconer_wire::batch::Batch;
 use falconer_zookeeper::{ZkFollower, ZkTreeRecords};

@@ -21,7 +21,7 @@ use crate::control::{
     CoreHandle, CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, PipelineMessage,
     ServerShared, TAKE,
 };
-use crate::os::files::{Directory, FileDisk};
+use crate::data_dir::{Directory, FileDisk};
 use crate::os::{memory, sys};
 use crate::peer::links::SharedClusterState;
 use crate::peer::queries::{PEER_STATUS_WAIT, PeerResponse};

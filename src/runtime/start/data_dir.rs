@@ -5,10 +5,10 @@
 //! modified until [`begin_run`], which follows all checks.
 
 use super::random;
+use crate::data_dir::FileDisk;
 use crate::fence;
 use crate::lifecycle::{self, EXIT_CORRUPT, StartError};
 use crate::logging;
-use crate::os::files::FileDisk;
 use crate::preload::LoaderFeed;
 use falconer_config::{DataSection, Settings};
 use falconer_log::recovery::{self, FormatOptions, RecoveredLog, RecoveryError};

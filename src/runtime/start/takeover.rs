@@ -2,8 +2,8 @@
 //! other new servers have completed the switch, only ZooKeeper has the data, and an empty ensemble
 //! must not take its place.
 
+use crate::data_dir::FileDisk;
 use crate::lifecycle::StartError;
-use crate::os::files::FileDisk;
 use crate::survey::{SurveyOptions, survey};
 use falconer_admin::status::ServerStatus;
 use falconer_config::Settings;

@@ -25,7 +25,7 @@ use crate::certificates::HttpTls;
 use crate::control::{
     CoreHandle, CoreMessage, FourLetterRequest, FourLetterRequester, ServerShared,
 };
-use crate::os::files::FileDisk;
+use crate::data_dir::FileDisk;
 use crate::os::sys;
 use application::CertificateRule;
 use downloads::Downloads;

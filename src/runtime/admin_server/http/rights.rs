@@ -7,7 +7,7 @@
 //! After a failed login, further logins from the same address wait one second.
 
 use crate::core_config::auth_config;
-use crate::os::files::Directory;
+use crate::data_dir::Directory;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use falconer_admin::web::TOKEN_FILE;

@@ -3,7 +3,7 @@
 //! A write that has a record of the [`newest`] segment goes out together with it, and completes only
 //! when both are durable.
 
-use crate::os::files::{FileDisk, OpenSegment, lock_for_ring, unlock_after_ring};
+use crate::data_dir::{FileDisk, OpenSegment, lock_for_ring, unlock_after_ring};
 use crate::ring::{IoRing, WriteTarget};
 use falconer_log::disk::Errno;
 use falconer_log::segment::{FIRST_FRAME, SegmentHeader};

@@ -15,8 +15,8 @@ use crate::control::{
     CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, PipelineMessage, ServerShared,
     Uptime,
 };
+use crate::data_dir::FileDisk;
 use crate::lifecycle::{LifecycleEvent, die, restart};
-use crate::os::files::FileDisk;
 use crate::peer::driver::PeerLinkDriver;
 use crate::peer::links::{DurableClusterState, PeerAddress, PeerLink, SharedClusterState};
 use crate::peer::queries::{IncomingQuery, PeerQueryMessage, QueryAction};

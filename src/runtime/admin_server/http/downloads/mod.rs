@@ -15,7 +15,7 @@ use super::Outcome;
 use super::guard::Call;
 use super::link::InternalClient;
 use crate::control::{PipelineMessage, ServerShared};
-use crate::os::files::{Directory, FileDisk};
+use crate::data_dir::{Directory, FileDisk};
 use axum::response::Response;
 use falconer_admin::node_history::NodeHistory;
 use falconer_admin::web::{self, AdminDownload, HttpResponse};

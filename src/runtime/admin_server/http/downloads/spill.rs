@@ -2,7 +2,7 @@
 //! the tree can be released.
 
 use super::CHUNK_BYTES;
-use crate::os::files::Directory;
+use crate::data_dir::Directory;
 use crate::os::sys;
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! The [`Disk`] implementation for real directories.
+//! The data directory and the log directory: the [`Disk`] implementation for real files.
 //!
 //! Log segments use O_DIRECT where the file system supports it; all other files go through the page
 //! cache. Durability comes from syncing in both cases. A lock file restricts each directory to one
@@ -337,11 +337,11 @@ impl Disk for FileDisk {
     }
 
     fn start_writeback(&self, file: &DataFile) {
-        super::sys::start_writeback(&file.0);
+        crate::os::sys::start_writeback(&file.0);
     }
 
     fn forget_cache(&self, file: &DataFile) -> Result<(), Errno> {
-        super::sys::drop_page_cache(&file.0).map_err(errno)
+        crate::os::sys::drop_page_cache(&file.0).map_err(errno)
     }
 
     fn release_from(&self, file: &DataFile, offset: u64) -> Result<(), Errno> {
