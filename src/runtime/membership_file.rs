@@ -7,10 +7,11 @@
 //! directory starts from that. If the server cannot write to either place, it keeps such a file in
 //! the directory of `records`.
 
+use crate::os::FileReplacement;
 use crate::records;
 use falconer_config::{EnsembleConfig, MembershipPath, Settings};
 use falconer_wire::members::Members;
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
@@ -175,15 +176,11 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     if fs::read_to_string(path).is_ok_and(|current| current == text) {
         return Ok(());
     }
-    let directory = path.parent().ok_or(io::ErrorKind::IsADirectory)?;
-    let mut file = tempfile::NamedTempFile::new_in(directory)?;
-    file.write_all(text.as_bytes())?;
-    file.as_file().set_permissions(
-        fs::metadata(path).map_or(fs::Permissions::from_mode(0o644), |current| {
-            current.permissions()
-        }),
-    )?;
-    file.as_file().sync_all()?;
-    file.persist(path)?;
-    fs::File::open(directory)?.sync_all()
+    let permissions = match fs::metadata(path) {
+        Ok(current) => current.permissions(),
+        Err(_) => fs::Permissions::from_mode(0o644),
+    };
+    let replacement = FileReplacement::new(path)?;
+    replacement.file().set_permissions(permissions)?;
+    replacement.commit(text)
 }

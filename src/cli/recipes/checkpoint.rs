@@ -6,12 +6,13 @@
 use crate::error::CliError;
 use crate::storage::private_files;
 use falconer_client::parse_feed_start;
+use falconer_runtime::os::FileReplacement;
 use falconer_wire::feed::FeedStart;
 use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
 use std::fs::{self, File, TryLockError};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -125,17 +126,8 @@ impl Checkpoint {
 
 /// Replaces a private JSON file, atomically and durably.
 pub(super) fn replace(path: &Path, record: &impl Serialize) -> io::Result<()> {
-    let temporary = path.with_added_extension("tmp");
-    let mut file = private_files::options()
-        .create(true)
-        .truncate(true)
-        .custom_flags(libc::O_NOFOLLOW)
-        .open(&temporary)?;
-    file.write_all((serde_json::to_string(record)? + "\n").as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    let directory = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
+    let text = serde_json::to_string(record)? + "\n";
+    FileReplacement::by_sole_writer(path)?.commit(&text)
 }
 
 pub(super) fn failed(file: &Path, why: impl Display) -> CliError {

@@ -6,6 +6,7 @@ use crate::Exit;
 use clap::{Args, Subcommand};
 use falconer_auth::tls::{CertificateSummary, read_store};
 use falconer_runtime::logging::stderr_line;
+use falconer_runtime::os::FileReplacement;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, date_time_ymd,
@@ -263,13 +264,10 @@ fn hosts_in(file: &Path) -> Result<Vec<String>, String> {
 fn replace(file: &Path, text: &str) -> std::io::Result<()> {
     let file = file.canonicalize()?;
     let old = file.metadata()?;
-    let mut new = tempfile::NamedTempFile::new_in(file.parent().expect("a file has a directory"))?;
-    new.write_all(text.as_bytes())?;
-    fchown(&new, Some(old.uid()), Some(old.gid()))?;
-    new.as_file().set_permissions(old.permissions())?;
-    new.as_file().sync_all()?;
-    new.persist(file)?;
-    Ok(())
+    let replacement = FileReplacement::new(&file)?;
+    fchown(replacement.file(), Some(old.uid()), Some(old.gid()))?;
+    replacement.file().set_permissions(old.permissions())?;
+    replacement.commit(text)
 }
 
 fn write_new(file: &Path, text: &str, mode: u32) -> Result<(), String> {
