@@ -17,7 +17,7 @@ use crate::side::{Side, parse_side};
 use crate::spec::{OperationKind, Recipe, WorkloadSpec};
 use crate::unused_flags::{NOT_FOR_RATINGS, NOT_FOR_TRACES};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
-use falconer_client::blocking::error::CliError;
+use falconer_client::blocking::error::ClientError;
 use falconer_client::blocking::tls_options::{CredentialOptions, TlsOptions};
 use falconer_host::duration::parse_duration;
 use falconer_wire::acl_text;
@@ -712,7 +712,7 @@ fn host(text: &str) -> Result<String, &'static str> {
 
 impl TargetArgs {
     /// Reads the files that the options name.
-    pub(crate) fn load_security(&self) -> Result<Security, CliError> {
+    pub(crate) fn load_security(&self) -> Result<Security, ClientError> {
         Security::of(&self.servers, &self.tls, &self.credentials)
     }
 

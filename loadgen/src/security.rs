@@ -2,7 +2,7 @@
 
 use crate::output::warn;
 use crate::server::Server;
-use falconer_client::blocking::error::CliError;
+use falconer_client::blocking::error::ClientError;
 use falconer_client::blocking::login::{split_auth, start_sasl};
 use falconer_client::blocking::tls_options::{CredentialOptions, TlsOptions};
 use falconer_client::{ClientStream, Password, SaslLogin, SessionError, SessionMachine};
@@ -26,7 +26,7 @@ impl Security {
         servers: &[Server],
         tls: &TlsOptions,
         credentials: &CredentialOptions,
-    ) -> Result<Security, CliError> {
+    ) -> Result<Security, ClientError> {
         let mut access = tls.named_access()?;
         credentials.apply(&mut access);
         let names: Vec<String> = servers.iter().map(Server::name).collect();

@@ -67,7 +67,7 @@ pub(crate) fn run(arguments: &StatusCommand) -> Exit {
         Ok(servers) => servers,
         Err(error) => {
             stderr_line!("{error}");
-            return error.exit();
+            return CliError::from(error).exit();
         }
     };
     let options = SurveyOptions {

@@ -83,7 +83,7 @@ pub(crate) fn run(arguments: &TopArguments) -> Exit {
         Ok(servers) => servers,
         Err(error) => {
             stderr_line!("{error}");
-            return error.exit();
+            return CliError::from(error).exit();
         }
     };
     let mut poller = TopPoller::new(

@@ -47,6 +47,26 @@ pub enum SessionError {
     Sasl(String),
 }
 
+impl SessionError {
+    /// Returns whether the connection has ended or gone silent, and the session may live on.
+    pub fn is_lost_connection(&self) -> bool {
+        matches!(
+            self,
+            SessionError::Refused | SessionError::ClosedByServer { .. } | SessionError::Silent(_)
+        )
+    }
+
+    /// Returns the server's code and the option that gave the credentials, if they were rejected.
+    pub fn rejected_login(&self) -> Option<(Code, &'static str)> {
+        match *self {
+            SessionError::AuthRefused(code) => Some((code, "--auth")),
+            SessionError::SaslRefused(code) => Some((code, "--sasl")),
+            SessionError::SaslClosed => Some((Code::AUTH_FAILED, "--sasl")),
+            _ => None,
+        }
+    }
+}
+
 impl From<Malformed> for ProtocolError {
     fn from(_: Malformed) -> ProtocolError {
         ProtocolError::Malformed

@@ -6,7 +6,8 @@ use super::{ClientConnection, OwnedReply, SessionEvent};
 use crate::error::CliError;
 use crate::path;
 use falconer_client::blocking::dial::{Dialer, RECONNECT_PAUSE, wait_until_ready};
-use falconer_client::{ClientReply, ClientStream, Incoming, SessionMachine};
+use falconer_client::blocking::error::ClientError;
+use falconer_client::{ClientReply, ClientStream, Incoming, SessionError, SessionMachine};
 use falconer_host::clock::boot_time;
 use falconer_wire::request::Request;
 use rustix::event::PollFlags;
@@ -300,7 +301,7 @@ impl SessionDriver {
                 self.request_timeout.min(remaining),
             ) {
                 Ok(resumed) => return Some(resumed),
-                Err(CliError::Expired) => return None,
+                Err(ClientError::Session(SessionError::Expired)) => return None,
                 Err(_) => std::thread::sleep(RECONNECT_PAUSE),
             }
         }

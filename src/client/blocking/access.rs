@@ -4,7 +4,7 @@
 //! Flags and environment variables override it. A TOML file is rejected if it has unknown keys, or
 //! passwords that other users can read.
 
-use super::error::CliError;
+use super::error::ClientError;
 use super::java_client;
 use super::saved_passwords::{PasswordsWithheld, SavedPasswords};
 use crate::config::password::is_open;
@@ -150,13 +150,13 @@ fn sasl_section<'de, D: Deserializer<'de>>(value: D) -> Result<ClientFileSasl, D
     value.deserialize_map(Section)
 }
 
-fn usage(error: impl fmt::Display) -> CliError {
-    CliError::Usage(error.to_string())
+fn usage(error: impl fmt::Display) -> ClientError {
+    ClientError::Invalid(error.to_string())
 }
 
 impl ClientSettings {
     /// Reads `file` in either format.
-    pub fn read(file: &Path) -> Result<ClientSettings, CliError> {
+    pub fn read(file: &Path) -> Result<ClientSettings, ClientError> {
         let text = text_file::read(file).map_err(usage)?;
         if text_file::is_toml(file, &text) {
             ClientSettings::from_toml(&text, file)
@@ -167,7 +167,7 @@ impl ClientSettings {
 
     /// Reads `falconer/client.toml` in the user's configuration directory, or returns the defaults
     /// if it does not exist.
-    pub fn read_own() -> Result<ClientSettings, CliError> {
+    pub fn read_own() -> Result<ClientSettings, ClientError> {
         let folder = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
         let folder = folder.or_else(|| std::env::home_dir().map(|home| home.join(".config")));
         match folder
@@ -179,7 +179,7 @@ impl ClientSettings {
         }
     }
 
-    fn from_toml(text: &str, file: &Path) -> Result<ClientSettings, CliError> {
+    fn from_toml(text: &str, file: &Path) -> Result<ClientSettings, ClientError> {
         let ClientFile {
             server,
             http,
@@ -260,7 +260,7 @@ impl ClientSettings {
     }
 
     /// Returns `None` if TLS is not configured.
-    pub fn tls_config(&self) -> Result<Option<Arc<ClientConfig>>, CliError> {
+    pub fn tls_config(&self) -> Result<Option<Arc<ClientConfig>>, ClientError> {
         match (&self.tls.trust, &self.tls.certificate) {
             (None, None) => Ok(None),
             (None, Some(_)) => Err(usage("--tls-cert needs --tls-ca to verify the server")),
@@ -277,7 +277,7 @@ impl ClientSettings {
     }
 
     /// Returns the key store and the trust store, each if it is configured.
-    pub fn stores(&self) -> Result<(Option<KeyStore>, Option<KeyStore>), CliError> {
+    pub fn stores(&self) -> Result<(Option<KeyStore>, Option<KeyStore>), ClientError> {
         let (own, trusted) = self
             .tls
             .read()

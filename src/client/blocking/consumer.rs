@@ -7,12 +7,13 @@
 
 use super::access::ClientSettings;
 use super::dial::{CLOSE_TIMEOUT, Dialer, RECONNECT_PAUSE, wait_until_ready};
-use super::error::CliError;
+use super::error::{ClientError, server_error_text};
 use super::login::split_auth;
 use crate::address::split_chroot;
 use crate::path;
 use crate::{
-    ClientStream, FeedCursor, FeedEvent, Incoming, SaslLogin, SessionMachine, TlsSettings,
+    ClientStream, FeedCursor, FeedEvent, Incoming, SaslLogin, SessionError, SessionMachine,
+    TlsSettings,
 };
 use falconer_wire::code::Code;
 use falconer_wire::feed::{FeedError, FeedParams, FeedRequest, FeedStart};
@@ -165,16 +166,29 @@ pub enum ConsumerError {
     PositionLost(FeedError),
 }
 
-fn consumer_error(error: CliError) -> ConsumerError {
+fn consumer_error(error: ClientError) -> ConsumerError {
     match error {
-        CliError::Usage(why) => ConsumerError::Invalid(why),
-        CliError::Refused { .. } | CliError::Protocol(_) => {
-            ConsumerError::Rejected(error.to_string())
+        ClientError::Invalid(why) => ConsumerError::Invalid(why),
+        ClientError::NoServer(reasons) => ConsumerError::Unreachable(reasons),
+        ClientError::Session(error) => session_failure(error),
+    }
+}
+
+fn session_failure(error: SessionError) -> ConsumerError {
+    if let Some((code, option)) = error.rejected_login() {
+        return ConsumerError::Rejected(server_error_text(code, option));
+    }
+    match error {
+        SessionError::Protocol(error) => {
+            ConsumerError::Rejected(format!("the server is not ZooKeeper-compatible: {error}"))
         }
-        CliError::Closed => ConsumerError::Unreachable("the server closed the connection".into()),
-        CliError::NoServer(reasons) => ConsumerError::Unreachable(reasons),
+        error if error.is_lost_connection() => closed_by_server(),
         error => ConsumerError::Unreachable(error.to_string()),
     }
+}
+
+fn closed_by_server() -> ConsumerError {
+    ConsumerError::Unreachable("the server closed the connection".into())
 }
 
 /// Delivers every change below a path once and in order, across connection losses, session expiry
@@ -275,7 +289,7 @@ impl FeedConsumer {
         None
     }
 
-    fn connect(&mut self) -> Result<FeedConnection, CliError> {
+    fn connect(&mut self) -> Result<FeedConnection, ClientError> {
         let FeedOptions {
             access,
             path,
@@ -405,7 +419,7 @@ impl FeedConnection {
                 {
                     return Ok(has_input);
                 }
-                _ => return Err(consumer_error(CliError::Closed)),
+                _ => return Err(closed_by_server()),
             };
             has_input = true;
             let mut failure = None;
@@ -425,7 +439,7 @@ impl FeedConnection {
                 },
                 _ => {}
             });
-            received.map_err(|error| consumer_error(error.into()))?;
+            received.map_err(session_failure)?;
             failure.map_or(Ok(()), Err)?;
             if count < buffer.len() {
                 return Ok(true);
@@ -440,10 +454,6 @@ fn rejection(code: Code, path: &str) -> ConsumerError {
             "the server has no change feed: it is ZooKeeper, or Falconer 0.1.0".into()
         }
         Code::SYSTEM_ERROR => "the server has reached its limit on watches".into(),
-        code => CliError::Refused {
-            code,
-            path: path.into(),
-        }
-        .to_string(),
+        code => server_error_text(code, path),
     })
 }

@@ -1,7 +1,7 @@
 //! Connects to one of several servers and opens or resumes a session there.
 
 use super::access::ClientSettings;
-use super::error::CliError;
+use super::error::ClientError;
 use super::login::start_sasl;
 use crate::address::host;
 use crate::{ClientStream, SaslLogin, SessionError, SessionMachine};
@@ -34,7 +34,7 @@ enum HandshakeError {
 
 impl Dialer {
     /// `servers` is `HOST:PORT,...`. Ports are optional.
-    pub fn new(servers: &str, access: &ClientSettings) -> Result<Dialer, CliError> {
+    pub fn new(servers: &str, access: &ClientSettings) -> Result<Dialer, ClientError> {
         let servers: Vec<String> = servers
             .split(',')
             .map(str::trim)
@@ -42,7 +42,9 @@ impl Dialer {
             .map(Into::into)
             .collect();
         if servers.is_empty() {
-            return Err(CliError::Usage("--server: HOST:PORT is missing".into()));
+            return Err(ClientError::Invalid(
+                "--server: HOST:PORT is missing".into(),
+            ));
         }
         Ok(Dialer {
             servers,
@@ -57,7 +59,7 @@ impl Dialer {
         &self,
         new_session: impl Fn() -> SessionMachine<T>,
         timeout: Duration,
-    ) -> Result<(ClientStream<TcpStream>, SessionMachine<T>), CliError> {
+    ) -> Result<(ClientStream<TcpStream>, SessionMachine<T>), ClientError> {
         const CLOSED: &str =
             "connection closed by the server (run `falconer status` for the cause)";
         let mut reasons = Vec::new();
@@ -78,7 +80,7 @@ impl Dialer {
             };
             reasons.push(format!("{server}: {reason}"));
         }
-        Err(CliError::NoServer(reasons.join("; ")))
+        Err(ClientError::NoServer(reasons.join("; ")))
     }
 
     /// Tries every address that the host name resolves to.

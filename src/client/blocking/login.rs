@@ -1,13 +1,13 @@
 //! Turns the user's credentials into what a session sends.
 
-use super::error::CliError;
+use super::error::ClientError;
 use crate::address::host;
 use crate::{SaslExchange, SaslLogin, SessionError};
 
 /// Splits a value of `--auth` into its scheme and its credentials.
-pub fn split_auth(auth: &str) -> Result<(&str, &str), CliError> {
+pub fn split_auth(auth: &str) -> Result<(&str, &str), ClientError> {
     auth.split_once(':')
-        .ok_or_else(|| CliError::Usage("--auth: expected SCHEME:CREDENTIALS".into()))
+        .ok_or_else(|| ClientError::Invalid("--auth: expected SCHEME:CREDENTIALS".into()))
 }
 
 /// Starts an exchange with `server` (`HOST` or `HOST:PORT`).
@@ -23,27 +23,4 @@ pub fn start_sasl(login: &SaslLogin, server: &str) -> Result<SaslExchange, Sessi
         password,
         u128::from_ne_bytes(nonce),
     ))
-}
-
-/// A SASL exchange, without I/O. It must run right after the session handshake, before any other
-/// request.
-pub struct SaslClientExchange(SaslExchange);
-
-impl SaslClientExchange {
-    /// Starts an exchange with `server` (`HOST` or `HOST:PORT`) and returns the first frame to
-    /// send.
-    pub fn begin(
-        login: &SaslLogin,
-        server: &str,
-    ) -> Result<(SaslClientExchange, Vec<u8>), CliError> {
-        let mut exchange = start_sasl(login, server)?;
-        let first = exchange.next_frame();
-        Ok((SaslClientExchange(exchange), first))
-    }
-
-    /// Processes a reply without its length prefix. Returns the next frame to send, or `None` when
-    /// authentication is complete.
-    pub fn answer(&mut self, reply: &[u8]) -> Result<Option<Vec<u8>>, CliError> {
-        Ok((!self.0.on_reply(reply)?).then(|| self.0.next_frame()))
-    }
 }

@@ -3,7 +3,7 @@
 pub use crate::address::host;
 
 use super::access::ClientSettings;
-use super::error::CliError;
+use super::error::ClientError;
 use crate::{Password, SaslLogin};
 use clap::builder::{TypedValueParser, ValueParserFactory};
 use clap::error::{ContextKind, ContextValue};
@@ -67,7 +67,7 @@ pub struct TlsOptions {
 impl TlsOptions {
     /// Returns the options, with defaults from `--client-config` or else from the user's
     /// configuration file.
-    pub fn access(&self) -> Result<ClientSettings, CliError> {
+    pub fn access(&self) -> Result<ClientSettings, ClientError> {
         if self.client_config.is_some() {
             self.named_access()
         } else {
@@ -76,7 +76,7 @@ impl TlsOptions {
     }
 
     /// Like [`TlsOptions::access`], but never reads the user's configuration file implicitly.
-    pub fn named_access(&self) -> Result<ClientSettings, CliError> {
+    pub fn named_access(&self) -> Result<ClientSettings, ClientError> {
         let named = self
             .client_config
             .as_deref()
@@ -90,7 +90,7 @@ impl TlsOptions {
     pub fn servers(
         &self,
         option: Option<&str>,
-    ) -> Result<(Vec<String>, Option<Arc<ClientConfig>>), CliError> {
+    ) -> Result<(Vec<String>, Option<Arc<ClientConfig>>), ClientError> {
         let access = self.access()?;
         // Drop the chroot suffix.
         let list = option
