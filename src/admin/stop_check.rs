@@ -7,6 +7,8 @@
 //!
 //! The answer reserves nothing, so servers must still be stopped one at a time.
 
+pub use super::findings::voters::StopRefusal;
+
 use super::findings::SurveyedServer;
 use super::findings::voters::{Voters, joined};
 use super::report::EnsembleReport;
@@ -33,7 +35,7 @@ impl StopCheck {
         found: &EnsembleReport,
         id: u16,
         now: Instant,
-    ) -> Option<Result<String, String>> {
+    ) -> Option<Result<String, StopRefusal>> {
         let answer = self.check_quorum(found, id, now)?;
         // Second, because callers wait for a quorum but not for new files.
         Some(answer.and_then(|why| check_return(&found.servers, id).map(|()| why)))
@@ -44,7 +46,7 @@ impl StopCheck {
         found: &EnsembleReport,
         id: u16,
         now: Instant,
-    ) -> Option<Result<String, String>> {
+    ) -> Option<Result<String, StopRefusal>> {
         if let Err(why) = check_stop(&found.servers, id, u64::MAX) {
             return Some(Err(why));
         }
@@ -60,47 +62,63 @@ impl StopCheck {
 }
 
 /// Fails if the server could not start again with the credentials on its disk.
-fn check_return(servers: &[SurveyedServer], id: u16) -> Result<(), String> {
+fn check_return(servers: &[SurveyedServer], id: u16) -> Result<(), StopRefusal> {
     let mut statuses = servers.iter().filter_map(|seen| seen.status.as_ref());
     let own = statuses.find(|status| status.id == id);
     match own.and_then(|status| status.symptoms.unusable_credentials.as_ref()) {
-        Some(why) => Err(format!(
+        Some(why) => Err(StopRefusal::lasting(format!(
             "Server {id} cannot be stopped, because it could not return: {why}."
-        )),
+        ))),
         None => Ok(()),
     }
 }
 
 /// A follower that is more than `behind_txns_max` behind is not ready.
-fn check_stop(servers: &[SurveyedServer], id: u16, behind_txns_max: u64) -> Result<String, String> {
+fn check_stop(
+    servers: &[SurveyedServer],
+    id: u16,
+    behind_txns_max: u64,
+) -> Result<String, StopRefusal> {
     if servers.iter().all(|seen| seen.status.is_none()) {
         let errors = servers
             .iter()
             .filter_map(|seen| Some(format!("{} ({})", seen.address, seen.error.as_ref()?)));
-        return Err(format!(
+        return Err(StopRefusal::lasting(format!(
             "Cannot tell whether server {id} can be stopped: no status from {}.",
             joined(errors)
-        ));
+        )));
     }
 
-    let no = |why: String| format!("Server {id} cannot be stopped: {why}.");
-    let voters = Voters::of(servers).map_err(no)?;
+    let quorum = remaining_quorum(servers, id, behind_txns_max).map_err(|refusal| StopRefusal {
+        why: format!("Server {id} cannot be stopped: {}.", refusal.why),
+        ..refusal
+    })?;
+    Ok(format!(
+        "Server {id} can be stopped: these voters are ready and form a quorum: {}.",
+        joined(quorum)
+    ))
+}
+
+/// The text of the error is a clause.
+fn remaining_quorum(
+    servers: &[SurveyedServer],
+    id: u16,
+    behind_txns_max: u64,
+) -> Result<Vec<u16>, StopRefusal> {
+    let voters = Voters::of(servers).map_err(StopRefusal::lasting)?;
     if !voters.known_servers().contains(&id) {
         let members = joined(voters.ensemble.servers());
-        return Err(no(format!("it is not a member; the members are {members}")));
+        let why = format!("it is not a member; the members are {members}");
+        return Err(StopRefusal::lasting(why));
     }
 
     let mut statuses = servers.iter().filter_map(|seen| seen.status.as_ref());
     if statuses.any(|status| status.id == id && !status.symptoms.missing_files.is_empty()) {
-        return Err(no(
-            "replacements for its deleted data files are not ready".into()
-        ));
+        let why = "replacements for its deleted data files are not ready";
+        return Err(StopRefusal::temporary(why.into()));
     }
 
-    let quorum = joined(voters.quorum_without(id, behind_txns_max).map_err(no)?);
-    Ok(format!(
-        "Server {id} can be stopped: these voters are ready and form a quorum: {quorum}."
-    ))
+    voters.quorum_without(id, behind_txns_max)
 }
 
 #[cfg(test)]
@@ -177,7 +195,9 @@ mod tests {
             assert_eq!(stoppable(&servers), [2, 4]);
             assert_eq!(
                 check_stop(&servers, 3, 0),
-                Err("Server 3 cannot be stopped: these voters are not ready: 2.".into())
+                Err(StopRefusal::temporary(
+                    "Server 3 cannot be stopped: these voters are not ready: 2.".into()
+                ))
             );
         }
         assert!(
@@ -229,9 +249,11 @@ mod tests {
         let start = Instant::now();
         let mut check = StopCheck::default();
         assert_eq!(check.on_survey(&lagging(100, 50), 3, start), None);
+        let why =
+            "Server 3 cannot be stopped: these voters are not ready: 2 (55 transactions behind).";
         assert_eq!(
             check.on_survey(&lagging(110, 55), 3, start + BACKLOG_TIME_MAX),
-            Some(Err("Server 3 cannot be stopped: these voters are not ready: 2 (55 transactions behind).".into()))
+            Some(Err(StopRefusal::temporary(why.into())))
         );
 
         let mut under_load = StopCheck::default();
@@ -253,20 +275,31 @@ mod tests {
                 .on_survey(found, id, Instant::now())
                 .unwrap()
         };
-        assert!(
-            answer(&found, 3)
-                .unwrap_err()
-                .ends_with("its keytab cannot be read.")
-        );
+        let refusal = answer(&found, 3).unwrap_err();
+        assert!(refusal.why.ends_with("its keytab cannot be read."));
+        assert!(!refusal.is_temporary);
         assert!(answer(&found, 2).is_ok());
         found.servers[1].status = None;
-        assert!(answer(&found, 3).unwrap_err().contains("are not ready"));
+        assert!(answer(&found, 3).unwrap_err().is_temporary);
+    }
+
+    #[test]
+    fn waiting_helps_only_while_there_is_a_leader_and_another_quorum() {
+        let is_temporary =
+            |servers: &[SurveyedServer]| check_stop(servers, 1, 0).unwrap_err().is_temporary;
+        let mut servers = ensemble("");
+        servers[1].status.as_mut().unwrap().links = Some(vec![1, 4]);
+        assert!(is_temporary(&servers));
+        assert!(!is_temporary(&servers[1..]), "no leader");
+
+        let weighted = ensemble("group.1=1:2:3\nweight.1=3\nweight.2=1\nweight.3=1\n");
+        assert!(!is_temporary(&weighted), "in every quorum");
     }
 
     #[test]
     fn a_full_disk_a_missing_link_and_an_unknown_id_are_named() {
         let mut servers = ensemble("");
-        let error = |servers: &[SurveyedServer], id| check_stop(servers, id, 0).unwrap_err();
+        let error = |servers: &[SurveyedServer], id| check_stop(servers, id, 0).unwrap_err().why;
         assert_eq!(
             error(&servers, 99),
             "Server 99 cannot be stopped: it is not a member; the members are 1, 2, 3, 4."

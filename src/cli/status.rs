@@ -13,7 +13,7 @@ use falconer_admin::findings::{
 };
 use falconer_admin::report::EnsembleReport;
 use falconer_admin::status::{DiskUsage, LearnerStatus, ServerStatus};
-use falconer_admin::stop_check::{SURVEY_PAUSE, StopCheck};
+use falconer_admin::stop_check::{SURVEY_PAUSE, StopCheck, StopRefusal};
 use falconer_host::escape::Escaped;
 use falconer_runtime::logging::stderr_line;
 use falconer_runtime::survey::{self, BUSY_TIMEOUT, SurveyOptions};
@@ -27,6 +27,8 @@ use std::time::{Duration, Instant};
 /// The default of `--timeout`.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(450);
 const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
+/// The pause between the checks of `--wait`.
+const WAIT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Show the status of all servers of an ensemble, and any problems.
 ///
@@ -50,6 +52,10 @@ pub struct StatusCommand {
     /// credentials to return. Exit with 1 if not. Default: the one in --server.
     #[arg(long, value_name = "ID", num_args = 0..=1, conflicts_with = "json")]
     can_stop: Option<Option<u16>>,
+    /// Repeat --can-stop for up to this long while waiting can help, as when other voters are not
+    /// ready.
+    #[arg(long, value_name = "DURATION", value_parser = crate::duration::parse_duration, requires = "can_stop")]
+    wait: Option<Duration>,
     /// Only check whether the servers in --server are ready, and exit with 1 if not.
     #[arg(long, conflicts_with_all = ["json", "can_stop"])]
     ready: bool,
@@ -79,7 +85,8 @@ pub(crate) fn run(arguments: &StatusCommand) -> Exit {
         ..options.clone()
     };
     if let Some(id) = arguments.can_stop {
-        return can_stop(id, &addresses, &options, &patient);
+        let wait = arguments.wait.unwrap_or_default();
+        return can_stop(id, wait, &addresses, &options, &patient);
     }
     if arguments.ready {
         return ready(&addresses, &patient);
@@ -135,6 +142,7 @@ pub(crate) fn run(arguments: &StatusCommand) -> Exit {
 /// A refusal that a busy server may have caused is checked again with the `patient` options.
 fn can_stop(
     id: Option<u16>,
+    wait: Duration,
     addresses: &[String],
     options: &SurveyOptions,
     patient: &SurveyOptions,
@@ -144,10 +152,8 @@ fn can_stop(
         (None, [address]) => survey::status(address, patient)
             .map(|status| status.id)
             .map_err(|error| {
-                format!(
-                    "{address} is not responding: {}.",
-                    survey::describe_error(&error)
-                )
+                let cause = survey::describe_error(&error);
+                StopRefusal::lasting(format!("{address} is not responding: {cause}."))
             }),
         (None, _) => {
             let error = CliError::Usage(
@@ -171,9 +177,29 @@ fn can_stop(
             }
         }
     };
-    match id.and_then(check) {
+    match id.and_then(|id| check_for(wait, || check(id))) {
         Ok(why) => print(format!("{}\n", Escaped(why)), Exit::Clean),
-        Err(why) => print(format!("{}\n", Escaped(why)), Exit::Failed),
+        Err(refusal) => print(format!("{}\n", Escaped(refusal.why)), Exit::Failed),
+    }
+}
+
+/// Repeats `check` for up to `wait` while its refusal is temporary, and reports each new reason.
+fn check_for(
+    wait: Duration,
+    check: impl Fn() -> Result<String, StopRefusal>,
+) -> Result<String, StopRefusal> {
+    let started = Instant::now();
+    let mut reported = String::new();
+    loop {
+        let why = match check() {
+            Err(refusal) if refusal.is_temporary && started.elapsed() < wait => refusal.why,
+            answer => return answer,
+        };
+        if why != reported {
+            stderr_line!("{why} Waiting up to {}.", humantime::format_duration(wait));
+            reported = why;
+        }
+        std::thread::sleep(WAIT_PAUSE.min(wait.saturating_sub(started.elapsed())));
     }
 }
 

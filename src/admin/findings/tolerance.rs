@@ -116,7 +116,7 @@ impl FindingList {
     }
 
     fn needed_voter(&mut self, voters: &Voters<'_>) {
-        let why_needed = |id| Some((id, voters.quorum_without(id, u64::MAX).err()?));
+        let why_needed = |id| Some((id, voters.quorum_without(id, u64::MAX).err()?.why));
         if let Some((id, why)) = voters.ensemble.voters().find_map(why_needed) {
             self.add(
                 Severity::Warning,

@@ -9,6 +9,30 @@ use falconer_zab::quorum::Ensemble;
 use falconer_zab::stop::{ReadyVoter, StopObstacle, quorum_without};
 use std::collections::BTreeSet;
 
+/// Why a server must keep running.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StopRefusal {
+    pub why: String,
+    /// The obstacle may pass without an operator, as when another voter is catching up.
+    pub is_temporary: bool,
+}
+
+impl StopRefusal {
+    pub(crate) fn temporary(why: String) -> StopRefusal {
+        StopRefusal {
+            why,
+            is_temporary: true,
+        }
+    }
+
+    pub fn lasting(why: String) -> StopRefusal {
+        StopRefusal {
+            why,
+            is_temporary: false,
+        }
+    }
+}
+
 /// The voters of an ensemble that has a leader.
 pub(crate) struct Voters<'a> {
     servers: &'a [SurveyedServer],
@@ -50,7 +74,11 @@ impl<'a> Voters<'a> {
 
     /// Returns a quorum that accepts writes without server `id`, or a clause that says why there is
     /// none. A follower that is more than `behind_txns_max` behind does not count.
-    pub(crate) fn quorum_without(&self, id: u16, behind_txns_max: u64) -> Result<Vec<u16>, String> {
+    pub(crate) fn quorum_without(
+        &self,
+        id: u16,
+        behind_txns_max: u64,
+    ) -> Result<Vec<u16>, StopRefusal> {
         let ready: Vec<ReadyVoter> = statuses(self.servers)
             .filter(|status| self.is_ready(status, behind_txns_max))
             .map(|status| ReadyVoter {
@@ -67,19 +95,16 @@ impl<'a> Voters<'a> {
             _ => server.to_string(),
         };
 
-        // The Helm chart waits while the answer contains "are not ready".
         quorum_without(id, &self.ensemble, self.leader.id, &ready).map_err(|why| match why {
-            StopObstacle::InEveryQuorum => "every quorum includes it".into(),
-            StopObstacle::NotReady(unready) => {
-                format!(
-                    "these voters are not ready: {}",
-                    joined(unready.into_iter().map(with_cause))
-                )
-            }
-            StopObstacle::NoLink(a, b) => format!(
+            StopObstacle::InEveryQuorum => StopRefusal::lasting("every quorum includes it".into()),
+            StopObstacle::NotReady(unready) => StopRefusal::temporary(format!(
+                "these voters are not ready: {}",
+                joined(unready.into_iter().map(with_cause))
+            )),
+            StopObstacle::NoLink(a, b) => StopRefusal::temporary(format!(
                 "the other voters are not ready to elect a leader, because servers {a} and {b} \
                  have no link to each other"
-            ),
+            )),
         })
     }
 

@@ -81,6 +81,23 @@ def test_a_rolling_restart_that_trusts_the_stop_check_keeps_the_quorum(site):
         until("all are back", lambda: get(site.servers[1], "/can-stop")[0] == 200)
 
 
+def test_the_stop_check_waits_for_a_voter(site):
+    for number in (1, 2, 3):
+        start(site, number)
+    site.wait_for(1, 2, 3)
+    leader = site.leader()
+    absent = leader % 3 + 1
+    site.kill(absent)
+    words = ("status", "--can-stop", "--wait")
+    assert falconer(site.servers[leader], *words, "1s").returncode == 1
+
+    command = [servers.BINARY, *words, "60s", "--server", site.servers[leader].hosts]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as waiting:
+        assert f"not ready: {absent}. Waiting up to 1m." in waiting.stderr.readline()
+        start(site, absent)
+        assert waiting.wait() == 0
+
+
 def test_systemd_does_not_wait_for_a_quorum(site):
     name = f"falconer-test-{servers.free_port()}"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:

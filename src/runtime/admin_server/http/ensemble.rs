@@ -41,7 +41,7 @@ pub(super) async fn can_stop(call: Call) -> Outcome {
         }
         unblock(|| std::thread::sleep(SURVEY_PAUSE)).await?;
     };
-    let (status, text) = answer.map_or_else(|why| (409, why), |why| (200, why));
+    let (status, text) = answer.map_or_else(|refusal| (409, refusal.why), |why| (200, why));
     Ok(HttpResponse::text(status, text + "\n"))
 }
 
