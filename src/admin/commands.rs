@@ -351,8 +351,7 @@ fn trace_mask(stats: &ServerStats) -> CommandResult {
 
 fn hash(stats: &ServerStats) -> CommandResult {
     // Version 0, because this is not ZooKeeper's digest algorithm (version 2).
-    let one =
-        |digest: u128| json!({ "zxid": stats.zxid, "digest": digest as i64, "digest_version": 0 });
+    let one = |digest: u128| json!({ "zxid": stats.tree.zxid, "digest": digest as i64, "digest_version": 0 });
     Ok(json!({ "digests": stats.lists.digest.map(one).into_iter().collect::<Vec<_>>() }))
 }
 
@@ -441,9 +440,9 @@ fn zab_state(stats: &ServerStats) -> CommandResult {
         "election_address": addresses(&own.election_address),
         "client_address": own.client_address.unwrap_or_default(),
         "voting": !ensemble.is_observer,
-        "last_zxid": stats.zxid.to_string(),
-        "zab_epoch": stats.zxid.epoch(),
-        "zab_counter": stats.zxid.counter(),
+        "last_zxid": stats.tree.zxid.to_string(),
+        "zab_epoch": stats.tree.zxid.epoch(),
+        "zab_counter": stats.tree.zxid.counter(),
         "zabstate": replication.state.rsplit(" - ").next(),
     }))
 }
@@ -492,27 +491,27 @@ fn sizes(sizes: SizeStats) -> Value {
 
 fn server(stats: &ServerStats) -> Value {
     let syncs = &stats.totals.log.syncs;
-    let responses = sizes(stats.response_sizes);
+    let responses = sizes(stats.shards.response_sizes);
     let [fast_syncs] = syncs.counts_up_to([SYNC_WARNING_US]);
     let mut fields = json!({
         "version": VERSION,
         "read_only": stats.mode == ServerMode::ReadOnly,
-        "node_count": stats.node_count,
+        "node_count": stats.tree.nodes,
         "server_stats": {
             "server_state": stats.mode.name(),
-            "packets_received": stats.packets_received,
-            "packets_sent": stats.packets_sent,
-            "num_alive_client_connections": stats.connection_count,
-            "outstanding_requests": stats.outstanding,
-            "last_processed_zxid": stats.zxid,
-            "min_latency": stats.latency.min_ms,
-            "avg_latency": stats.latency.average_ms(),
-            "max_latency": stats.latency.max_ms,
+            "packets_received": stats.shards.received,
+            "packets_sent": stats.shards.sent(),
+            "num_alive_client_connections": stats.shards.connections,
+            "outstanding_requests": stats.shards.outstanding,
+            "last_processed_zxid": stats.tree.zxid,
+            "min_latency": stats.shards.responses.latency().min_ms,
+            "avg_latency": stats.shards.responses.latency().average_ms(),
+            "max_latency": stats.shards.responses.latency().max_ms,
             "data_dir_size": stats.data_dir_bytes,
             "log_dir_size": stats.log_dir_bytes,
             "uptime": stats.uptime_ms,
             "provider_null": false,
-            "auth_failed_count": stats.counters.auth_failures,
+            "auth_failed_count": stats.shards.counters.auth_failures,
             "fsync_threshold_exceed_count": syncs.count() - fast_syncs,
             "client_response_stats": responses,
         },
@@ -534,10 +533,10 @@ fn stats(stats: &ServerStats) -> CommandResult {
 }
 
 fn watch_summary(stats: &ServerStats) -> CommandResult {
-    let connections = stats.watching_connections;
-    let paths = stats.watched_paths;
+    let connections = stats.watches.data_connections;
+    let paths = stats.watches.data_paths;
     Ok(
-        json!({ "num_connections": connections, "num_paths": paths, "num_total_watches": stats.data_watches }),
+        json!({ "num_connections": connections, "num_paths": paths, "num_total_watches": stats.watches.data_watches }),
     )
 }
 
@@ -611,19 +610,17 @@ mod tests {
                     ..client
                 },
             ],
-
-            response_sizes: SizeStats {
-                last: 84,
-                min: 22,
-                max: 84,
-            },
-
             settings: ReportedSettings {
                 server_id: 1,
                 ensemble: Some(ensemble),
                 ..ReportedSettings::default()
             },
             ..ServerStats::default()
+        };
+        stats.shards.response_sizes = SizeStats {
+            last: 84,
+            min: 22,
+            max: 84,
         };
         stats.lists.watches = vec![(5, "/a".into())];
         stats.lists.ephemerals = vec![(5, vec!["/e".into()])];

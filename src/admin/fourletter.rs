@@ -126,16 +126,16 @@ pub fn answer(
         b"wchs" => {
             out.line(format_args!(
                 "{} connections watching {} paths",
-                stats.watching_connections, stats.watched_paths
+                stats.watches.data_connections, stats.watches.data_paths
             ));
-            line(&mut out, "Total watches:", stats.data_watches);
+            line(&mut out, "Total watches:", stats.watches.data_watches);
         }
         b"wchc" => out = dump::watches_by_session(&stats.lists.watches),
         b"wchp" => out = dump::watches_by_path(&stats.lists.watches),
         b"dump" => out = dump::sessions(stats),
         b"hash" => {
             if let Some(digest) = &stats.lists.digest {
-                out.line(format_args!("{:x}: {}", stats.zxid, *digest as i64));
+                out.line(format_args!("{:x}: {}", stats.tree.zxid, *digest as i64));
             }
         }
         b"crst" => out.line("Connection stats reset."),
@@ -158,20 +158,20 @@ fn server(out: &mut Lines, stats: &ServerStats, with_clients: bool) {
         out.line("Clients:");
         connections(out, stats, false);
     }
-    let latency = stats.latency;
+    let latency = stats.shards.responses.latency();
     out.line(format_args!(
         "Latency min/avg/max: {}/{}/{}",
         latency.min_ms,
         java_double(latency.average_ms()),
         latency.max_ms
     ));
-    line(out, "Received: ", stats.packets_received);
-    line(out, "Sent: ", stats.packets_sent);
-    line(out, "Connections: ", stats.connection_count);
-    line(out, "Outstanding: ", stats.outstanding);
-    line(out, "Zxid: ", stats.zxid);
+    line(out, "Received: ", stats.shards.received);
+    line(out, "Sent: ", stats.shards.sent());
+    line(out, "Connections: ", stats.shards.connections);
+    line(out, "Outstanding: ", stats.shards.outstanding);
+    line(out, "Zxid: ", stats.tree.zxid);
     line(out, "Mode: ", stats.mode.name());
-    line(out, "Node count: ", stats.node_count);
+    line(out, "Node count: ", stats.tree.nodes);
 }
 
 fn line(out: &mut Lines, name: &str, value: impl fmt::Display) {
@@ -333,10 +333,12 @@ pub(super) fn environment(stats: &ServerStats) -> Lines {
 mod tests {
     use super::super::metrics::OWN_PREFIX;
     use super::*;
+    use crate::parts::{TreeStats, WatchStats};
     use crate::stats::{HostInfo, ServerMode};
     use falconer_config::reported::ReportedSettings;
-    use falconer_core::shard::ShardCounters;
+    use falconer_core::shard::{ShardCounters, ShardReport};
     use falconer_core::timing::Latency;
+    use falconer_core::timing::ResponseStats;
     use falconer_wire::zxid::Zxid;
 
     /// The version string in the captured responses.
@@ -404,19 +406,26 @@ mod tests {
             sum_ms: 2,
             count: 4,
         };
+        let mut responses = ResponseStats::default();
+        for ms in [0, 4, 4, 5, 0, 0, 1, 1] {
+            responses.late(ms);
+        }
         ServerStats {
             serving: true,
             certificate: None,
             audit_lost: None,
-            latency: Latency {
-                min_ms: 0,
-                max_ms: 5,
-                sum_ms: 15,
-                count: 8,
+            shards: ShardReport {
+                responses,
+                received: 13,
+                sent_besides: 4,
+                connections: 3,
+                counters: ShardCounters {
+                    bytes_received: 370,
+                    connection_requests: 2,
+                    ..ShardCounters::default()
+                },
+                ..ShardReport::default()
             },
-            packets_received: 13,
-            packets_sent: 12,
-            connection_count: 3,
             connections: vec![
                 connection(39322, false, (1, 0), None),
                 connection(
@@ -444,22 +453,22 @@ mod tests {
                     )),
                 ),
             ],
-            outstanding: 0,
-            zxid: Zxid(5),
-            node_count: 8,
-            ephemeral_count: 2,
-            data_bytes: 60,
-            session_count: 2,
-            watch_count: 3,
-            data_watches: 2,
-            counters: ShardCounters {
-                bytes_received: 370,
-                connection_requests: 2,
-                ..ShardCounters::default()
+            tree: TreeStats {
+                zxid: Zxid(5),
+                nodes: 8,
+                ephemerals: 2,
+                data_bytes: 60,
+                sessions: 2,
+                ..TreeStats::default()
+            },
+            watches: WatchStats {
+                count: 3,
+                data_watches: 2,
+                data_connections: 1,
+                data_paths: 2,
+                ..WatchStats::default()
             },
             trace_mask: TRACE_MASK,
-            watching_connections: 1,
-            watched_paths: 2,
             uptime_ms: 193,
             open_files: 43,
             open_files_max: 20_000,
@@ -545,7 +554,7 @@ mod tests {
         let captured = captured!("dump").replace("19:29:58", "19:29:54");
         assert_eq!(ask("dump", &stats), captured);
         stats.lists.digest = Some(u128::MAX);
-        stats.zxid = Zxid(0x1a);
+        stats.tree.zxid = Zxid(0x1a);
         assert_eq!(ask("hash", &stats), "1a: -1\n");
     }
 
@@ -559,8 +568,8 @@ mod tests {
         ]
         .map(|(port, reading, packets)| connection(port, reading, packets, None))
         .into();
-        stats.packets_received = 14;
-        stats.packets_sent = 13;
+        stats.shards.received = 14;
+        stats.shards.sent_besides = 5;
         assert_eq!(ask("stat", &stats), captured!("stat"));
     }
 
@@ -580,8 +589,8 @@ mod tests {
     #[test]
     fn metrics_without_the_falconer_prefix_match_zookeepers() {
         let mut stats = stats();
-        stats.packets_received = 18;
-        stats.packets_sent = 17;
+        stats.shards.received = 18;
+        stats.shards.sent_besides = 9;
         let captured = captured!("mntr");
         let theirs: Vec<&str> = captured.lines().collect();
         let ours = ask("mntr", &stats);
@@ -620,10 +629,10 @@ mod tests {
         other.mode = ServerMode::Leader;
         other.settings = ReportedSettings::default();
         other.host = HostInfo::default();
-        other.counters = ShardCounters::default();
-        other.latency = Latency::default();
-        other.watch_count = 0;
-        other.counters.watches_refused = 7;
+        other.shards.counters = ShardCounters::default();
+        other.shards.responses = ResponseStats::default();
+        other.watches.count = 0;
+        other.shards.counters.watches_refused = 7;
         assert_eq!(keys(&stats()), keys(&other));
     }
 

@@ -26,8 +26,8 @@ impl HistorySample {
     fn of(at_ms: u64, totals: &LatencyTotals) -> HistorySample {
         HistorySample {
             at_ms,
-            reads: totals.answers(false),
-            writes: totals.answers(true),
+            reads: totals.responses(false),
+            writes: totals.responses(true),
             syncs: totals.log.syncs.clone(),
         }
     }
@@ -62,9 +62,9 @@ impl StatsHistory {
             self.points.push_back(HistoryPoint {
                 at_ms: stats.now_ms,
                 recent: LatencyWindow::between(last, &now).recent(),
-                sessions: stats.session_count + stats.local_session_count,
-                connections: stats.connection_count.saturating_sub(sessionless),
-                outstanding: stats.outstanding,
+                sessions: stats.tree.sessions + stats.pipeline.local_sessions,
+                connections: stats.shards.connections.saturating_sub(sessionless),
+                outstanding: stats.shards.outstanding,
             });
         }
         self.samples.push_back(now);

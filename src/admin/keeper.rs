@@ -19,12 +19,12 @@ pub(crate) fn feature_flags(profile: &KeeperProfile) -> Lines {
 /// Formats the response to `lgif`, with zxids for indices and the epoch for the term. Positions
 /// that the stats lack are left out.
 pub(super) fn log_positions(stats: &ServerStats) -> Lines {
-    let on_leader =
-        matches!(stats.mode, ServerMode::Leader | ServerMode::Standalone).then_some(stats.zxid.0);
+    let on_leader = matches!(stats.mode, ServerMode::Leader | ServerMode::Standalone)
+        .then_some(stats.tree.zxid.0);
     let positions = [
-        ("last_log_idx", Some(stats.zxid.0)),
-        ("last_log_term", Some(stats.zxid.epoch().into())),
-        ("last_committed_log_idx", Some(stats.zxid.0)),
+        ("last_log_idx", Some(stats.tree.zxid.0)),
+        ("last_log_term", Some(stats.tree.zxid.epoch().into())),
+        ("last_committed_log_idx", Some(stats.tree.zxid.0)),
         ("leader_committed_log_idx", on_leader),
         ("target_committed_log_idx", on_leader),
         (
@@ -84,7 +84,7 @@ pub fn adapt(word: [u8; 4], text: String, stats: &ServerStats) -> String {
     };
     match &word {
         b"mntr" => {
-            let average_ms = stats.latency.average_ms();
+            let average_ms = stats.shards.responses.latency().average_ms();
             let text = with(
                 text,
                 "zk_avg_latency\t",
@@ -131,22 +131,22 @@ pub fn prometheus(stats: &ServerStats) -> String {
         (
             "AsyncMetrics_KeeperApproximateDataSize",
             "approximate_data_size",
-            stats.data_bytes as f64,
+            stats.tree.data_bytes as f64,
         ),
         (
             "AsyncMetrics_KeeperAvgLatency",
             "avg_latency",
-            stats.latency.average_ms(),
+            stats.shards.responses.latency().average_ms(),
         ),
         (
             "AsyncMetrics_KeeperEphemeralsCount",
             "ephemerals_count",
-            stats.ephemeral_count as f64,
+            stats.tree.ephemerals as f64,
         ),
         (
             "AsyncMetrics_KeeperMaxLatency",
             "max_latency",
-            stats.latency.max_ms as f64,
+            stats.shards.responses.latency().max_ms as f64,
         ),
         (
             "AsyncMetrics_KeeperOpenFileDescriptorCount",
@@ -156,32 +156,32 @@ pub fn prometheus(stats: &ServerStats) -> String {
         (
             "AsyncMetrics_KeeperPacketsReceived",
             "packets_received",
-            stats.packets_received as f64,
+            stats.shards.received as f64,
         ),
         (
             "AsyncMetrics_KeeperPacketsSent",
             "packets_sent",
-            stats.packets_sent as f64,
+            stats.shards.sent() as f64,
         ),
         (
             "AsyncMetrics_KeeperWatchCount",
             "watch_count",
-            stats.watch_count as f64,
+            stats.watches.count as f64,
         ),
         (
             "AsyncMetrics_KeeperZnodeCount",
             "znode_count",
-            stats.node_count as f64,
+            stats.tree.nodes as f64,
         ),
         (
             "Metrics_KeeperAliveConnections",
             "num_alive_connections",
-            stats.connection_count as f64,
+            stats.shards.connections as f64,
         ),
         (
             "Metrics_KeeperOutstandingRequests",
             "outstanding_requests",
-            stats.outstanding as f64,
+            stats.shards.outstanding as f64,
         ),
     ];
     let alias = |(name, same_as, value)| metric(name, &format!("Same as {same_as}."), value);
@@ -227,17 +227,17 @@ fn health_metrics(stats: &ServerStats) -> String {
         (
             "AsyncMetrics_KeeperIsExceedingMemorySoftLimitHit",
             "1 while the tree is at its memory limit.",
-            stats.resources.is_tree_full.into(),
+            stats.pipeline.is_tree_full.into(),
         ),
         (
             "ProfileEvents_KeeperCommitsFailed",
             "Same as digest_mismatches_count.",
-            stats.skipped_changes,
+            stats.tree.skipped_changes,
         ),
         (
             "ProfileEvents_KeeperSnapshotCreationsFailed",
             "Snapshots that could not be written.",
-            stats.snapshots_failed,
+            stats.pipeline.snapshots_failed,
         ),
     ];
     metrics

@@ -24,6 +24,7 @@ pub mod metrics;
 pub mod namespaces;
 pub mod node_history;
 pub mod obstacles;
+mod parts;
 pub mod refusals;
 pub mod report;
 mod response;
@@ -40,8 +41,9 @@ pub mod web;
 mod windows;
 pub mod write_path;
 
+pub use parts::{PipelineStats, TreeStats, WatchStats};
 pub use stats::{
-    CertificateStatus, ConnectionStats, HostInfo, LastSnapshot, Learner, Loading, MemoryParts,
+    CertificateStatus, ConnectionStats, HostInfo, LastSnapshot, Loading, MemoryParts,
     MemoryPressure, ProblemCounts, ReplicationStats, ResourceStats, ServerMode, ServerStats,
     SessionStats, StatsListings, Symptoms, VERSION,
 };

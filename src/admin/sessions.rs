@@ -94,8 +94,9 @@ impl ConnectedSession {
             ephemerals: paths.len(),
             paths: paths[..paths.len().min(PATHS_MAX)].to_vec(),
             latency_ms_max: session.latency.max_ms,
-            tls: (!stats.internal_sessions.contains(&session.id)).then_some(connection.is_secure),
-            identity: stats.identities.get(&session.id).cloned(),
+            tls: (!stats.lists.internal_sessions.contains(&session.id))
+                .then_some(connection.is_secure),
+            identity: stats.lists.identities.get(&session.id).cloned(),
         }
     }
 }

@@ -7,6 +7,7 @@ use super::failures::{LeaderFailure, PeerRestart};
 use super::integrity::IntegrityStatus;
 use super::namespaces::Namespaces;
 use super::obstacles::Obstacles;
+use super::parts::{PipelineStats, TreeStats, WatchStats};
 use super::refusals::Refusals;
 use super::session_scope::SessionScope;
 use super::threads::ThreadLoads;
@@ -16,9 +17,10 @@ use super::write_path::WritePath;
 use falconer_config::reported::ReportedSettings;
 use falconer_config::thread_names::shard_name;
 use falconer_core::sequencer::PendingListChange;
-use falconer_core::shard::ShardCounters;
-use falconer_core::timing::{Latency, LatencyHistogram, SizeStats};
+use falconer_core::shard::ShardReport;
+use falconer_core::timing::{Latency, LatencyHistogram};
 use falconer_wire::zxid::Zxid;
+use falconer_zab::LearnerStats;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -78,40 +80,13 @@ pub struct ServerStats {
     /// Number of audit log lines dropped, or `None` if audit logging is off.
     pub audit_lost: Option<u64>,
     pub feed: falconer_core::feed::FeedStats,
-    pub latency: Latency,
-    pub packets_received: u64,
-    pub packets_sent: u64,
-    /// Open client connections, including the one that sent this request.
-    pub connection_count: u64,
+    pub shards: ShardReport,
+    pub watches: WatchStats,
+    pub tree: TreeStats,
+    pub pipeline: PipelineStats,
+    pub integrity: IntegrityStatus,
     /// Per-connection details in display order. Empty if the request needs only the count.
     pub connections: Vec<ConnectionStats>,
-    /// Requests received but not yet answered.
-    pub outstanding: u64,
-    pub zxid: Zxid,
-    pub node_count: u64,
-    pub ephemeral_count: u64,
-    /// Committed changes that were skipped because they were inconsistent with the tree.
-    pub skipped_changes: u64,
-    pub integrity: IntegrityStatus,
-    /// Total size of all paths and data.
-    pub data_bytes: u64,
-    /// Numbers of global sessions and of sessions local to this server.
-    pub session_count: u64,
-    pub local_session_count: u64,
-    pub watch_count: u64,
-    /// Numbers of data watches, of connections that have one, and of distinct watched paths.
-    pub data_watches: u64,
-    pub watching_connections: u64,
-    pub watched_paths: u64,
-    pub counters: ShardCounters,
-    /// Current size of partially received requests.
-    pub unparsed_bytes: u64,
-    /// Current size of unread responses and queued requests.
-    pub queued_bytes: u64,
-    /// Sizes of individual sends to a client.
-    pub response_sizes: SizeStats,
-    /// Numbers of watch events: node created, node deleted, data changed, children changed.
-    pub watch_events: [u64; 4],
     /// Number of times each rate limit delayed a client, in configuration order.
     pub rate_waits: Vec<u64>,
     /// The value that `gtmk` reports.
@@ -126,8 +101,6 @@ pub struct ServerStats {
     pub windows: LatencyWindows,
     /// Sampled traffic by top-level path component.
     pub namespaces: Namespaces,
-    /// Writes that the leader rejected for exceeding a quota, by top-level path component.
-    pub quota_refusals: BTreeMap<String, u64>,
     /// Filled in for [`crate::fourletter::HISTORY`] and [`crate::fourletter::TOP`].
     pub points: Vec<HistoryPoint>,
     pub top: Option<LoadReport>,
@@ -151,13 +124,8 @@ pub struct ServerStats {
     /// 0 until the server has joined an ensemble.
     pub cluster_id: u128,
     pub admin: AdminListener,
-    /// The identity of each authenticated session. Filled in for [`crate::fourletter::SESSIONS`].
-    pub identities: BTreeMap<i64, String>,
-    /// The sessions that the admin port has opened. Filled in for the same command.
-    pub internal_sessions: BTreeSet<i64>,
     pub session_scope: SessionScope,
     pub symptoms: Symptoms,
-    pub snapshots_failed: u64,
     pub started_unix_s: u64,
     /// `io_uring` or `epoll`.
     pub io_backend: &'static str,
@@ -233,9 +201,13 @@ impl ServerStats {
     /// has listed.
     pub fn hide_namespaces(&mut self) {
         self.namespaces.hide_unlisted();
-        for (name, count) in std::mem::take(&mut self.quota_refusals) {
+        for (name, count) in std::mem::take(&mut self.pipeline.quota_refusals) {
             let shown = self.namespaces.public_name(&name);
-            *self.quota_refusals.entry(shown.into()).or_default() += count;
+            *self
+                .pipeline
+                .quota_refusals
+                .entry(shown.into())
+                .or_default() += count;
         }
     }
 
@@ -322,7 +294,7 @@ pub struct ReplicationStats {
     pub syncs: LatencyHistogram,
     /// On a leader, its followers and observers. On another server, the observers that it
     /// replicates to.
-    pub learners: Vec<Learner>,
+    pub learners: Vec<LearnerStats>,
     /// The peers that the server has links to.
     pub links: Option<Vec<u16>>,
     /// `replication.leader_priority`.
@@ -336,22 +308,6 @@ pub struct ReplicationStats {
     /// The time since the server lost its leader. `None` if it has one, or has had none since it
     /// started.
     pub leaderless_ms: Option<u64>,
-}
-
-/// A follower or observer that replicates from this server.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Learner {
-    pub server: u16,
-    pub is_voter: bool,
-    /// True if its acknowledgements count toward a quorum. False for a voter that has lost its
-    /// data.
-    pub counts: bool,
-    pub synced: bool,
-    pub behind_txns: u64,
-    pub in_flight_bytes: u64,
-    /// Id of the server that relays batches to it; 0 if this server sends them directly, and 65535
-    /// for server 0.
-    pub fed_by: u16,
 }
 
 /// State of the TLS certificate presented to clients.
@@ -381,6 +337,19 @@ pub struct MemoryParts {
 }
 
 impl MemoryParts {
+    pub fn of(shards: &ShardReport, watches: &WatchStats, pipeline: &PipelineStats) -> MemoryParts {
+        let queues = pipeline.queues;
+        let waiting_bytes = queues.map_or(0, |queues| queues.forwarded_bytes + queues.parked_bytes);
+        MemoryParts {
+            tree: pipeline.tree_bytes,
+            watches: watches.memory_bytes,
+            replies: shards.queued_bytes - shards.held_bytes,
+            requests: shards.held_bytes + waiting_bytes as u64,
+            partial_requests: shards.unparsed_bytes,
+            log: queues.map_or(0, |queues| queues.proposed_bytes) as u64,
+        }
+    }
+
     pub fn named(&self) -> [(&'static str, u64); 6] {
         let MemoryParts {
             tree,
@@ -413,7 +382,6 @@ pub struct ResourceStats {
     pub is_disk_reserve_in_use: bool,
     /// Also set if the reserve is complete but the log cannot get another segment.
     pub is_disk_full: bool,
-    pub is_tree_full: bool,
     pub io_shortages: u64,
 }
 
@@ -450,10 +418,23 @@ pub struct StatsListings {
     pub sessionless: Vec<(std::net::SocketAddr, i64)>,
     /// Session and path of every data watch.
     pub watches: Vec<(i64, String)>,
-    /// The digest of the whole state at `zxid`.
+    /// The identity of each authenticated session.
+    pub identities: BTreeMap<i64, String>,
+    /// The sessions that the admin port has opened.
+    pub internal_sessions: BTreeSet<i64>,
+    /// The digest of the whole state at the tree's zxid.
     pub digest: Option<u128>,
     /// Width of the expiry buckets for sessions and connections.
     pub expiry_step_ms: i64,
+}
+
+impl StatsListings {
+    /// Adds the lists of a shard's connections.
+    pub fn add_shard(&mut self, shard: &StatsListings) {
+        self.sessionless.extend(&shard.sessionless);
+        self.identities.extend(shard.identities.clone());
+        self.internal_sessions.extend(&shard.internal_sessions);
+    }
 }
 
 /// One client connection.

@@ -11,9 +11,10 @@ use super::certificate::CertificateLife;
 use super::integrity::IntegrityStatus;
 use super::obstacles::{Obstacles, startup_progress};
 use super::stats::{
-    CertificateStatus, Learner, MemoryParts, NO_LEASE, ServerMode, ServerStats, Symptoms, VERSION,
+    CertificateStatus, MemoryParts, NO_LEASE, ServerMode, ServerStats, Symptoms, VERSION,
 };
 use falconer_wire::zxid::Zxid;
+use falconer_zab::LearnerStats;
 use serde::{Deserialize, Serialize};
 
 /// A point-in-time status. Fields that a server of another version omits take their defaults.
@@ -119,8 +120,8 @@ pub struct LearnerStatus {
 impl ServerStatus {
     pub fn of(stats: &ServerStats, asked_by_client: bool) -> ServerStatus {
         let replication = stats.replication.clone().unwrap_or_default();
-        let learner = |learner: &Learner| {
-            let Learner {
+        let learner = |learner: &LearnerStats| {
+            let LearnerStats {
                 server,
                 is_voter,
                 counts,
@@ -157,16 +158,17 @@ impl ServerStatus {
             leads_for_ms: replication.leads_for_ms,
             uptime_ms: stats.uptime_ms,
             now_ms: stats.now_ms,
-            zxid: stats.zxid,
-            nodes: stats.node_count,
-            data_bytes: stats.data_bytes,
-            sessions: stats.session_count,
+            zxid: stats.tree.zxid,
+            nodes: stats.tree.nodes,
+            data_bytes: stats.tree.data_bytes,
+            sessions: stats.tree.sessions,
             // Excludes the connection that requested the status.
             connections: stats
-                .connection_count
+                .shards
+                .connections
                 .saturating_sub(u64::from(asked_by_client)),
-            outstanding: stats.outstanding,
-            watches: stats.watch_count,
+            outstanding: stats.shards.outstanding,
+            watches: stats.watches.count,
             loaded_percent: stats.loading.map(|loading| {
                 (loading.done_bytes * 100 / loading.total_bytes.max(1)).min(99) as u8
             }),
@@ -193,7 +195,7 @@ impl ServerStatus {
             data_loss: replication.data_loss,
             list_change: replication.list_change,
             integrity: stats.integrity.clone(),
-            is_tree_full: stats.resources.is_tree_full,
+            is_tree_full: stats.pipeline.is_tree_full,
             is_disk_full: stats.resources.is_disk_full,
             links: replication.links,
             priority: replication.priority,

@@ -260,6 +260,7 @@ pub fn parameter(query: &str, name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::parts::TreeStats;
     use crate::stats::{Loading, ReplicationStats, ServerMode};
     use serde_json::Value;
 
@@ -280,7 +281,10 @@ mod tests {
     fn serving() -> ServerStats {
         ServerStats {
             serving: true,
-            zxid: Zxid::new(7, 3),
+            tree: TreeStats {
+                zxid: Zxid::new(7, 3),
+                ..TreeStats::default()
+            },
             trace_mask: 306,
             ..ServerStats::default()
         }

@@ -1,6 +1,7 @@
 //! Latencies and rates over an interval of time. `history` computes them.
 
-use falconer_core::timing::{LatencyHistogram, Log};
+use falconer_core::shard::meter::LatencyMeter;
+use falconer_core::timing::{LatencyHistogram, Log, QueueParts, WriteStage};
 use falconer_wire::operation::Operation;
 use serde::{Deserialize, Serialize};
 
@@ -21,8 +22,40 @@ pub struct LatencyTotals {
 }
 
 impl LatencyTotals {
+    /// Returns totals with an empty histogram for each operation, stage and part of the queue.
+    pub fn with_log(log: Log) -> LatencyTotals {
+        let empty = |count| vec![LatencyHistogram::default(); count];
+        LatencyTotals {
+            operations: empty(Operation::ALL.len()),
+            stages: empty(WriteStage::ALL.len()),
+            queue_parts: empty(QueueParts::NAMES.len()),
+            log,
+        }
+    }
+
+    pub fn of_shard(meter: &LatencyMeter) -> LatencyTotals {
+        LatencyTotals {
+            operations: meter.times().to_vec(),
+            stages: meter.stages().to_vec(),
+            queue_parts: meter.queue_parts().to_vec(),
+            log: Log::default(),
+        }
+    }
+
+    /// Adds the latencies of a shard's requests.
+    pub fn add_shard(&mut self, shard: &LatencyTotals) {
+        let merge = |sums: &mut [LatencyHistogram], added: &[LatencyHistogram]| {
+            for (sum, histogram) in sums.iter_mut().zip(added) {
+                sum.merge(histogram);
+            }
+        };
+        merge(&mut self.operations, &shard.operations);
+        merge(&mut self.stages, &shard.stages);
+        merge(&mut self.queue_parts, &shard.queue_parts);
+    }
+
     /// Returns the merged latencies of all writes or of all reads. Pings are excluded.
-    pub fn answers(&self, writes: bool) -> LatencyHistogram {
+    pub fn responses(&self, writes: bool) -> LatencyHistogram {
         let mut all = LatencyHistogram::default();
         for (operation, times) in Operation::ALL.into_iter().zip(&self.operations) {
             if operation.is_write() == writes && operation != Operation::Ping {

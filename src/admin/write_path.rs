@@ -97,7 +97,7 @@ impl WritePathWindow {
         threads: &ThreadLoads,
     ) -> Option<SlowSyncs> {
         let now = Totals {
-            writes: totals.answers(true),
+            writes: totals.responses(true),
             stages: totals.stages.clone(),
             syncs: totals.log.syncs.clone(),
             quorums: totals.log.quorums.clone(),

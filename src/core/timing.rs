@@ -51,7 +51,7 @@ impl Latency {
 
 /// Count and latency of responses. Responses faster than a millisecond, which include nearly all
 /// reads, are only counted.
-#[derive(Clone, Copy, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ResponseStats {
     count: u64,
     late: Latency,
@@ -63,11 +63,17 @@ impl ResponseStats {
         self.count += 1;
     }
 
-    pub(crate) fn late(&mut self, ms: u64) {
+    pub fn late(&mut self, ms: u64) {
         self.count += 1;
         if ms > 0 {
             self.late.record(ms);
         }
+    }
+
+    /// Adds the samples of `other`.
+    pub(crate) fn merge(&mut self, other: ResponseStats) {
+        self.count += other.count;
+        self.late.merge(other.late);
     }
 
     pub fn count(&self) -> u64 {

@@ -20,7 +20,11 @@ use crate::ring::IoRing;
 use crate::running_settings::RunningSettings;
 use crate::thread_load::ThreadMonitor;
 use crate::tls_layer::PortTransport;
-use falconer_admin::{ConnectionStats, ReplicationStats, ServerStats, StatsListings};
+use falconer_admin::history::LatencyTotals;
+use falconer_admin::{
+    ConnectionStats, PipelineStats, ReplicationStats, ServerStats, StatsListings, TreeStats,
+    WatchStats,
+};
 use falconer_auth::gssapi;
 use falconer_auth::kerberos::{KerberosExchange, KerberosStep};
 use falconer_auth::tls::{CertificateTerm, TlsAcceptor};
@@ -31,15 +35,12 @@ use falconer_core::handoff::lease::ServerLease;
 use falconer_core::integrity::IntegrityStats;
 use falconer_core::pipeline::work::TaskResult;
 use falconer_core::pipeline::{BackupSource, ClockReading, CoreControl, LoadPermit};
-use falconer_core::sequencer::SequencerQueueStats;
 use falconer_core::shard::rates::RateLimiter;
 use falconer_core::shard::sampler::{RequestSample, SlowRequest};
 use falconer_core::shard::slow_clients::SlowClients;
 use falconer_core::shard::{
     CreditPool, LongReply, NodeWatcher, ShardReport, SharedBudgets, WatchPage, WatchSample,
 };
-use falconer_core::timing::LatencyHistogram;
-use falconer_core::timing::Log;
 use falconer_core::watch::WatchFilter;
 use falconer_core::watch::WatchTableCursor;
 use falconer_host::clock::boot_time;
@@ -48,7 +49,6 @@ use falconer_wire::members::{Member, Members};
 use falconer_wire::record::AuthId;
 use falconer_wire::zxid::Zxid;
 use falconer_zookeeper::election::ReportedLeader;
-use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{OwnedFd, RawFd};
@@ -160,66 +160,43 @@ pub(crate) enum PipelineMessage {
     BackupSource(oneshot::Sender<Option<BackupSource>>),
 }
 
-/// One core's stats, for four-letter commands and HTTP.
+/// One core's stats, for four-letter commands and HTTP. Each part comes whole from its owner.
 #[derive(Clone, Default)]
 pub(crate) struct CoreReport {
     pub core: usize,
-    pub stats: ShardReport,
-    pub zxid: Zxid,
-    pub nodes: u64,
-    pub ephemerals: u64,
-    pub skipped_changes: u64,
-    pub integrity: IntegrityStats,
-    pub data_bytes: u64,
-    pub sessions: u64,
-    pub local_sessions: u64,
-    pub watches: u64,
-    pub watch_bytes: u64,
-    /// For [`TAKE`] and the status: see `Shard::largest_client`.
-    pub largest_client: Option<(u64, std::net::SocketAddr)>,
-    /// The memory of old versions of the tree.
-    pub pinned_bytes: u64,
-    pub data_watches: u64,
-    pub watched_paths: u64,
-    pub watching_connections: u64,
-    pub connections: Vec<ConnectionStats>,
-    /// For [`falconer_admin::fourletter::SESSIONS`].
-    pub identities: Vec<(i64, String)>,
-    pub internal_sessions: Vec<i64>,
-    /// This core's part of the lists.
-    pub lists: StatsListings,
-    /// Set for expensive lists, which the recipient builds from this view.
-    pub view: Option<Arc<TreeView>>,
+    pub shard: ShardReport,
+    pub watches: WatchStats,
+    pub tree: TreeStats,
+    /// Only the pipeline's core sets the stats of the log.
+    pub latencies: LatencyTotals,
     /// The ensemble's membership.
     pub members: Option<String>,
-    /// Set by the pipeline core of an ensemble member.
+
+    // Only from the pipeline's core.
+    pub pipeline: PipelineStats,
+    pub integrity: IntegrityStats,
+    /// `None` for a standalone server.
     pub replication: Option<ReplicationStats>,
 
-    /// Response latencies, indexed by operation, and write latencies, indexed by stage.
-    pub times: Vec<LatencyHistogram>,
-    pub stages: Vec<LatencyHistogram>,
-    pub queue_parts: Vec<LatencyHistogram>,
-    /// Log stats. Set by the pipeline core, as are `tree_bytes` (memory of nodes and sessions) and
-    /// `waits` (queue sizes).
-    pub log: Log,
-    pub tree_bytes: u64,
-    pub waits: Option<SequencerQueueStats>,
-    pub is_tree_full: bool,
-    pub is_disk_full: bool,
-    /// The age of the oldest log write in flight.
-    pub log_wait_ms: u64,
-    pub snapshots_failed: u64,
-    /// See `Zab::failed_leader`.
-    pub failed_leader: Option<(u16, u32)>,
-    pub quota_refusals: BTreeMap<String, u64>,
-    /// Addresses of the connected peers.
-    pub linked: Vec<IpAddr>,
-    /// Requests sampled since the last [`TAKE`].
-    pub samples: Vec<RequestSample>,
-    pub slowest: Vec<SlowRequest>,
-    pub slow_clients: SlowClients,
+    // Only for the commands that need them.
+    pub connections: Vec<ConnectionStats>,
+    pub lists: StatsListings,
+    /// For expensive lists, which the recipient builds from this view.
+    pub view: Option<Arc<TreeView>>,
+    /// For [`TAKE`] and the status: see `Shard::largest_client`.
+    pub largest_client: Option<(u64, SocketAddr)>,
+    /// For [`TAKE`].
+    pub samples: ShardSamples,
     /// For [`falconer_admin::fourletter::TOP`].
     pub some_watches: Vec<WatchSample>,
+}
+
+/// What a shard has sampled since the last [`TAKE`].
+#[derive(Clone, Default)]
+pub(crate) struct ShardSamples {
+    pub requests: Vec<RequestSample>,
+    pub slowest: Vec<SlowRequest>,
+    pub slow_clients: SlowClients,
 }
 
 /// Internal command that collects and clears the samples. Clients cannot send it.

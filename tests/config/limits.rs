@@ -107,9 +107,12 @@ fn every_limit_is_in_the_manual() {
         ..Default::default()
     };
     let stats = falconer_admin::ServerStats {
-        counters,
-        unparsed_bytes: 7,
-        queued_bytes: 7,
+        shards: falconer_core::shard::ShardReport {
+            counters,
+            unparsed_bytes: 7,
+            queued_bytes: 7,
+            ..Default::default()
+        },
         ..Default::default()
     };
     let names: Vec<String> = falconer_admin::metrics::plain(&stats)

@@ -6,13 +6,14 @@
 
 use super::{Metric, MetricValue, OWN_PREFIX};
 use crate::integrity::IntegrityStatus;
-use crate::stats::{Learner, ReplicationStats, ServerMode, ServerStats};
+use crate::stats::{ReplicationStats, ServerMode, ServerStats};
 use crate::windows::LatencyWindow;
 use MetricValue::{Average, Counter, Gauge, Histogram, Median, Quantiles, Summary};
 use falconer_core::feed::FeedStats;
 use falconer_core::timing::Latency;
 use falconer_core::timing::{LatencyHistogram, QueueParts, WriteStage};
 use falconer_wire::operation::Operation;
+use falconer_zab::LearnerStats;
 
 /// Help text of the metrics that exist only so that ZooKeeper dashboards and alerts find them.
 const COMPATIBILITY: &str = "Always 0; exported for compatibility with ZooKeeper.";
@@ -97,57 +98,57 @@ impl MetricList {
     fn requests_and_tree(&mut self, stats: &ServerStats) {
         self.add(
             "avg_latency",
-            Average(stats.latency.average_ms()),
+            Average(stats.shards.responses.latency().average_ms()),
             "Mean request latency since startup or the last stats reset, in milliseconds.",
         );
         self.gauge(
             "max_latency",
-            stats.latency.max_ms,
+            stats.shards.responses.latency().max_ms,
             "Maximum request latency since startup or the last stats reset, in milliseconds.",
         );
         self.gauge(
             "min_latency",
-            stats.latency.min_ms,
+            stats.shards.responses.latency().min_ms,
             "Minimum request latency since startup or the last stats reset, in milliseconds.",
         );
         self.gauge(
             "packets_received",
-            stats.packets_received,
+            stats.shards.received,
             "Packets received from clients since startup or the last stats reset.",
         );
         self.gauge(
             "packets_sent",
-            stats.packets_sent,
+            stats.shards.sent(),
             "Packets sent to clients since startup or the last stats reset.",
         );
         self.gauge(
             "num_alive_connections",
-            stats.connection_count,
+            stats.shards.connections,
             "Number of open client connections.",
         );
         self.gauge(
             "outstanding_requests",
-            stats.outstanding,
+            stats.shards.outstanding,
             "Number of requests received but not yet answered.",
         );
         self.gauge(
             "znode_count",
-            stats.node_count,
+            stats.tree.nodes,
             "Number of nodes in the tree.",
         );
         self.gauge(
             "watch_count",
-            stats.watch_count,
+            stats.watches.count,
             "Number of watches on this server.",
         );
         self.gauge(
             "ephemerals_count",
-            stats.ephemeral_count,
+            stats.tree.ephemerals,
             "Number of ephemeral nodes.",
         );
         self.gauge(
             "approximate_data_size",
-            stats.data_bytes,
+            stats.tree.data_bytes,
             "Total size of all node paths and data, in bytes.",
         );
         self.gauge(
@@ -162,7 +163,7 @@ impl MetricList {
         );
         self.gauge(
             "global_sessions",
-            stats.session_count,
+            stats.tree.sessions,
             "Number of sessions in the ensemble, excluding local sessions.",
         );
         self.gauge(
@@ -172,12 +173,12 @@ impl MetricList {
         );
         self.gauge(
             "local_sessions",
-            stats.local_session_count,
+            stats.pipeline.local_sessions,
             "Number of sessions local to this server.",
         );
         self.counter(
             "digest_mismatches_count",
-            stats.skipped_changes,
+            stats.tree.skipped_changes,
             "Committed changes skipped because they were inconsistent with the tree.",
         );
         self.gauge(
@@ -188,12 +189,12 @@ impl MetricList {
     }
 
     fn traffic(&mut self, stats: &ServerStats) {
-        for counter in stats.counters.exported() {
+        for counter in stats.shards.counters.exported() {
             self.counter(counter.name, counter.value, counter.help);
         }
         self.counter(
             "connection_revalidate_count",
-            stats.counters.sessions_resumed,
+            stats.shards.counters.sessions_resumed,
             "Same as revalidate_count.",
         );
         for name in ALWAYS_ZERO {
@@ -201,7 +202,7 @@ impl MetricList {
         }
         self.gauge("outstanding_tls_handshake", 0, COMPATIBILITY);
         self.add("connection_drop_probability", Average(0.0), COMPATIBILITY);
-        let sizes = stats.response_sizes;
+        let sizes = stats.shards.response_sizes;
         self.gauge(
             "last_client_response_size",
             sizes.last,
@@ -219,12 +220,12 @@ impl MetricList {
         );
         self.gauge(
             "falconer_unparsed_bytes",
-            stats.unparsed_bytes,
+            stats.shards.unparsed_bytes,
             "Size of partially received requests.",
         );
         self.gauge(
             "falconer_queued_bytes",
-            stats.queued_bytes,
+            stats.shards.queued_bytes,
             "Size of unread responses and queued requests.",
         );
     }
@@ -267,12 +268,12 @@ impl MetricList {
         let log = &stats.totals.log;
         self.add(
             "readlatency",
-            Quantiles(stats.totals.answers(false)),
+            Quantiles(stats.totals.responses(false)),
             "Latency of read requests, in milliseconds.",
         );
         self.add(
             "updatelatency",
-            Quantiles(stats.totals.answers(true)),
+            Quantiles(stats.totals.responses(true)),
             "Latency of write requests, in milliseconds.",
         );
         self.add(
@@ -345,7 +346,7 @@ impl MetricList {
 
     /// Adds the watch events by type, and the traffic by namespace.
     fn by_kind(&mut self, stats: &ServerStats) {
-        let [created, deleted, changed, children] = stats.watch_events.map(|events| {
+        let [created, deleted, changed, children] = stats.shards.events.map(|events| {
             let each = u64::from(events > 0);
             Summary(Latency {
                 min_ms: each,
@@ -396,7 +397,7 @@ impl MetricList {
                 "Bytes written by top-level path component, estimated from samples.",
             );
         }
-        for (name, refused) in &stats.quota_refusals {
+        for (name, refused) in &stats.pipeline.quota_refusals {
             self.add_labelled(
                 "quota_exceeded_error_per_namespace",
                 ("key", name),
@@ -711,7 +712,7 @@ impl MetricList {
         );
         let learners = &replication.learners;
         let count =
-            |is: &dyn Fn(&Learner) -> bool| learners.iter().filter(|l| is(l)).count() as u64;
+            |is: &dyn Fn(&LearnerStats) -> bool| learners.iter().filter(|l| is(l)).count() as u64;
         let leads = replication.mode == ServerMode::Leader;
         if leads || !learners.is_empty() {
             self.gauge(
@@ -720,7 +721,7 @@ impl MetricList {
                 "Number of followers and observers that replicate from this server.",
             );
             // Every learner of a relay counts as an observer.
-            let is_observer = |learner: &Learner| !leads || !learner.is_voter;
+            let is_observer = |learner: &LearnerStats| !leads || !learner.is_voter;
             self.gauge(
                 "synced_observers",
                 count(&|l| is_observer(l) && l.synced),

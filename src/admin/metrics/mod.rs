@@ -246,14 +246,15 @@ fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stats::{CertificateStatus, Learner, ReplicationStats, ServerMode};
+    use crate::stats::{CertificateStatus, ReplicationStats, ServerMode};
     use crate::windows::LatencyTotals;
     use falconer_core::shard::ShardCounters;
     use falconer_core::timing::WriteStage;
     use falconer_wire::operation::Operation;
+    use falconer_zab::LearnerStats;
 
-    fn learner(server: u16, is_voter: bool, counts: bool, synced: bool) -> Learner {
-        Learner {
+    fn learner(server: u16, is_voter: bool, counts: bool, synced: bool) -> LearnerStats {
+        LearnerStats {
             server,
             is_voter,
             counts,
@@ -373,7 +374,7 @@ mod tests {
         }]
         .into_iter()
         .collect();
-        stats.quota_refusals = [("app".to_owned(), 1)].into();
+        stats.pipeline.quota_refusals = [("app".to_owned(), 1)].into();
         stats.totals.stages = vec![LatencyHistogram::default(); WriteStage::ALL.len()];
         let text = prometheus(&stats);
         let names = |prefix: &str| -> Vec<&str> {
@@ -480,10 +481,9 @@ mod tests {
             ensemble_auth_skip: 1,
             ..ShardCounters::default()
         };
-        let text = prometheus(&ServerStats {
-            counters,
-            ..ServerStats::default()
-        });
+        let mut stats = ServerStats::default();
+        stats.shards.counters = counters;
+        let text = prometheus(&stats);
         for sample in [
             "ensemble_auth_success 3",
             "ensemble_auth_fail 2",

@@ -35,21 +35,19 @@ use falconer_admin::status::{AdminListener, DiskUsage, MemoryUsage, ServerStatus
 use falconer_admin::top::{LoadSample, TopTracker};
 use falconer_admin::write_path::WritePathWindow;
 use falconer_admin::{
-    CertificateStatus, HostInfo, LastSnapshot, MemoryParts, MemoryPressure, ResourceStats,
-    ServerMode, ServerStats, StatsListings, Symptoms, fourletter, keeper, membership,
+    CertificateStatus, HostInfo, LastSnapshot, MemoryParts, MemoryPressure, PipelineStats,
+    ResourceStats, ServerMode, ServerStats, StatsListings, Symptoms, TreeStats, WatchStats,
+    fourletter, keeper, membership,
 };
 use falconer_config::reported::ReportedSettings;
 use falconer_config::{AdminSection, Settings};
 use falconer_core::conn_id::ConnId;
 use falconer_core::keeper::KeeperProfile;
-use falconer_core::sequencer::SequencerQueueStats;
 use falconer_core::shard::sampler::RequestSample;
-use falconer_core::shard::{self, ShardCounters, WatchSample};
-use falconer_core::timing::{Latency, LatencyHistogram, QueueParts, SizeStats, WriteStage};
+use falconer_core::shard::{self, ShardReport, WatchSample};
 use falconer_core::watch::WatchTableCursor;
 use falconer_log::snapshot;
 use falconer_tree::TreeView;
-use falconer_wire::operation::Operation;
 use falconer_zab::priority::LeadershipMove;
 use serde::de::DeserializeOwned;
 use std::borrow::Cow;
@@ -364,7 +362,8 @@ impl AdminHandler {
         let mut reports = self.reports(TAKE);
         let stats = self.aggregate(TAKE, &reports);
         self.history.record(&stats);
-        self.refusals.record(stats.uptime_ms, &stats.counters);
+        self.refusals
+            .record(stats.uptime_ms, &stats.shards.counters);
         let slow_syncs =
             self.write_path
                 .record(stats.uptime_ms, &stats.totals, stats.resources.threads());
@@ -372,8 +371,7 @@ impl AdminHandler {
             let (p99_ms, beside_snapshot) = (slow.p99_ms, slow.is_beside_snapshot);
             tracing::info!(p99_ms, beside_snapshot, "slow log writes");
         }
-        let failed_leader = reports.iter().find_map(|report| report.failed_leader);
-        self.health.tick(&self.server, &stats, failed_leader);
+        self.health.tick(&self.server, &stats);
         self.server.threads.tick(stats.uptime_ms);
         self.server
             .admission
@@ -390,33 +388,37 @@ impl AdminHandler {
                 client_bytes,
             });
         }
-        let to_wall = stats.now_ms - stats.uptime_ms as i64;
-        let slowest = reports
-            .iter_mut()
-            .flat_map(|report| std::mem::take(&mut report.slowest));
-        let slowest = slowest
-            .map(|request| slow_requests::described(&request, to_wall))
-            .collect();
-        let samples = reports
-            .iter_mut()
-            .flat_map(|report| std::mem::take(&mut report.samples));
-        let samples: Vec<LoadSample> = samples.map(sample_usage).collect();
-        self.namespaces.tick(&samples);
-        self.heaviest
-            .tick(stats.uptime_ms, samples.into_iter(), slowest);
-        for report in &mut reports {
-            self.slow_log.add(std::mem::take(&mut report.slow_clients));
-        }
-        slow_requests::log(self.slow_log.take_lines(stats.uptime_ms));
+        self.record_samples(&mut reports, &stats);
         self.last_reports = reports;
+    }
+
+    /// Takes the samples out of `reports`.
+    fn record_samples(&mut self, reports: &mut [CoreReport], stats: &ServerStats) {
+        let to_wall = stats.now_ms - stats.uptime_ms as i64;
+        let described = |request| slow_requests::described(&request, to_wall);
+        let mut loads = Vec::new();
+        let mut slowest = Vec::new();
+        for report in reports {
+            let samples = std::mem::take(&mut report.samples);
+            loads.extend(samples.requests.into_iter().map(sample_usage));
+            slowest.extend(samples.slowest.into_iter().map(described));
+            self.slow_log.add(samples.slow_clients);
+        }
+        self.namespaces.tick(&loads);
+        self.heaviest
+            .tick(stats.uptime_ms, loads.into_iter(), slowest);
+        slow_requests::log(self.slow_log.take_lines(stats.uptime_ms));
     }
 
     /// Returns the complete stats: the summary, the latency histograms, and what the kernel knows.
     fn aggregate(&mut self, word: [u8; 4], reports: &[CoreReport]) -> ServerStats {
         let summary = self.summarize(word, reports);
-        let pipeline = self.pipeline_report(reports);
         let now_ms = summary.uptime_ms;
-        let totals = totals(reports, &pipeline);
+        let log = self.main_report(reports).latencies.log.clone();
+        let mut totals = LatencyTotals::with_log(log);
+        for report in reports {
+            totals.add_shard(&report.latencies);
+        }
         let dirs = self.disk.directories();
         let used_bytes: Vec<u64> = dirs.iter().map(|dir| dir.used_bytes()).collect();
         ServerStats {
@@ -427,8 +429,8 @@ impl AdminHandler {
                 used_bytes: memory::used_bytes(),
                 total_bytes: self.server.plan.memory_bytes,
             },
-            resources: self.resources(&pipeline, now_ms),
-            open_files: self.open_files.count(summary.connection_count, now_ms),
+            resources: self.resources(&summary.pipeline, now_ms),
+            open_files: self.open_files.count(summary.shards.connections, now_ms),
             open_files_max: sys::open_files().soft,
             data_dir_bytes: used_bytes[0],
             log_dir_bytes: used_bytes[dirs.len() - 1],
@@ -437,7 +439,8 @@ impl AdminHandler {
         }
     }
 
-    fn pipeline_report<'r>(&self, reports: &'r [CoreReport]) -> Cow<'r, CoreReport> {
+    /// Returns the report of the pipeline's core, or a stand-in.
+    fn main_report<'r>(&self, reports: &'r [CoreReport]) -> Cow<'r, CoreReport> {
         let own = reports.iter().find(|r| r.core == self.server.pipeline);
         own.or(reports.first())
             .map_or_else(Cow::default, Cow::Borrowed)
@@ -445,21 +448,18 @@ impl AdminHandler {
 
     /// Returns the stats without those that [`AdminHandler::aggregate`] adds. Reads no file.
     fn summarize(&self, word: [u8; 4], reports: &[CoreReport]) -> ServerStats {
-        let pipeline = self.pipeline_report(reports);
-        let sum = |of: fn(&CoreReport) -> u64| reports.iter().map(of).sum::<u64>();
-        let mut latency = Latency::default();
-        let mut counters = ShardCounters::default();
-        let mut response_sizes = SizeStats::default();
-        for CoreReport { stats, .. } in reports {
-            latency.merge(stats.answers.latency());
-            counters.merge(&stats.counters);
-            response_sizes.merge(stats.response_sizes);
+        let main = self.main_report(reports);
+        let mut shards = ShardReport::default();
+        let mut watches = WatchStats::default();
+        for report in reports {
+            shards.merge(&report.shard);
+            watches.merge(&report.watches);
         }
         let now = self.server.now();
         let (loading, loading_text) = self.server.progress.report().unzip();
         let reads_only =
             self.reads_without_leader && !self.server.is_serving() && loading.is_none();
-        let mode = match &pipeline.replication {
+        let mode = match &main.replication {
             _ if reads_only => ServerMode::ReadOnly,
             Some(replication) => replication.mode,
             None => ServerMode::Standalone,
@@ -476,66 +476,40 @@ impl AdminHandler {
             loading_text,
             loaded_in_ms: self.server.progress.took_ms(),
             mode,
-            replication: pipeline.replication.clone(),
+            replication: main.replication.clone(),
             certificate: self.certificate(&certificates),
             audit_lost: self.server.audit.as_ref().map(AuditLog::lost),
             feed: self.server.feed.stats(),
-            latency,
-            packets_received: sum(|r| r.stats.received),
-            packets_sent: sum(|r| r.stats.sent()),
-            connection_count: sum(|r| r.stats.connections),
+            shards,
+            watches,
+            tree: main.tree,
+            pipeline: main.pipeline.clone(),
+            integrity: IntegrityStatus::of(&main.integrity, last_repair(&self.disk)),
             connections: reports
                 .iter()
                 .flat_map(|r| r.connections.iter().cloned())
                 .collect(),
-            outstanding: sum(|r| r.stats.outstanding),
-            zxid: pipeline.zxid,
-            node_count: pipeline.nodes,
-            ephemeral_count: pipeline.ephemerals,
-            skipped_changes: pipeline.skipped_changes,
-            integrity: IntegrityStatus::of(&pipeline.integrity, last_repair(&self.disk)),
-            data_bytes: pipeline.data_bytes,
-            session_count: pipeline.sessions,
-            local_session_count: pipeline.local_sessions,
-            watch_count: sum(|r| r.watches),
-            data_watches: sum(|r| r.data_watches),
-            counters,
-            identities: reports
-                .iter()
-                .flat_map(|r| r.identities.iter().cloned())
-                .collect(),
-            internal_sessions: reports
-                .iter()
-                .flat_map(|r| r.internal_sessions.iter().copied())
-                .collect(),
             symptoms: Symptoms {
-                memory_pressure: self.memory_pressure(reports, &pipeline),
-                recent_refusals: self.refusals.recent(&counters),
+                memory_pressure: self.memory_pressure(reports, &main.tree),
+                recent_refusals: self.refusals.recent(&shards.counters),
                 certificate_life: CertificateLife::most_urgent(certificates.into_iter()),
                 lacks_lease: has_started
-                    && pipeline.replication.is_some()
+                    && main.replication.is_some()
                     && !serving
                     && !self.server.lease.is_current(now.ms),
                 leader_failures: self.health.failures().leader_failures(),
                 peer_restarts: self.health.failures().peer_restarts(),
                 write_path: self.write_path.recent(),
-                log_wait_ms: pipeline.log_wait_ms,
+                log_wait_ms: main.pipeline.log_wait_ms,
                 loop_wait_ms: self.server.silent_ms(),
                 missing_files: changes.missing,
                 replaced_files: changes.replaced,
                 displaced_paths: changes.displaced.into_iter().map(Into::into).collect(),
-                future_zxid: reports.iter().filter_map(|r| r.stats.future_zxid).max(),
+                future_zxid: shards.future_zxid,
                 settings_differ_from: self.health.settings_differ_from(),
                 unusable_credentials: None,
             },
-            snapshots_failed: pipeline.snapshots_failed,
             problems: self.health.problems(),
-            unparsed_bytes: sum(|r| r.stats.unparsed_bytes),
-            queued_bytes: sum(|r| r.stats.queued_bytes),
-            response_sizes,
-            watch_events: std::array::from_fn(|kind| {
-                reports.iter().map(|r| r.stats.events[kind]).sum()
-            }),
             rate_waits: self
                 .server
                 .rates()
@@ -543,13 +517,10 @@ impl AdminHandler {
                 .map(|(_, waits)| waits)
                 .collect(),
             trace_mask: self.trace_mask,
-            lists: self.lists(reports, &pipeline),
-            watching_connections: sum(|r| r.watching_connections),
-            watched_paths: sum(|r| r.watched_paths),
+            lists: self.lists(reports, &main),
             uptime_ms: now.ms,
             now_ms: now.wall_ms,
             namespaces: self.namespaces.clone(),
-            quota_refusals: pipeline.quota_refusals.clone(),
             watchers: NodeWatchers::default(),
             points: if word == fourletter::HISTORY {
                 self.history.points().iter().cloned().collect()
@@ -564,8 +535,8 @@ impl AdminHandler {
                         .map(watch_usage),
                 )
             }),
-            memory_parts: memory_parts(reports, &pipeline),
-            settings: self.settings(pipeline.members.as_deref()),
+            memory_parts: MemoryParts::of(&shards, &watches, &main.pipeline),
+            settings: self.settings(main.members.as_deref()),
             host: self.host.clone(),
             instance_id: self.instance_id,
             cluster_id: self.identity.get().cluster,
@@ -577,19 +548,19 @@ impl AdminHandler {
         }
     }
 
-    fn memory_pressure(&self, reports: &[CoreReport], pipeline: &CoreReport) -> MemoryPressure {
+    fn memory_pressure(&self, reports: &[CoreReport], tree: &TreeStats) -> MemoryPressure {
         let largest = reports.iter().filter_map(|r| r.largest_client).max();
         let (bytes, address) = largest.unzip();
         MemoryPressure {
             client_percent: self.server.budgets.client_percent(),
-            old_version_bytes: pipeline.pinned_bytes,
+            old_version_bytes: tree.pinned_bytes,
             // The status needs no authentication.
             largest_client: address.filter(|_| !self.enforces_authentication),
             largest_client_bytes: bytes.unwrap_or(0),
         }
     }
 
-    fn resources(&self, pipeline: &CoreReport, now_ms: u64) -> ResourceStats {
+    fn resources(&self, pipeline: &PipelineStats, now_ms: u64) -> ResourceStats {
         let plan = &self.server.plan;
         let threads = self.server.threads.stats(self.settings.server_id, now_ms);
         let mut resources = ResourceStats::with_threads(threads);
@@ -598,8 +569,7 @@ impl AdminHandler {
         resources.connections_max = plan.connections;
         resources.sessions_max = plan.sessions;
         resources.is_disk_reserve_in_use = self.disk.is_reserve_in_use();
-        resources.is_disk_full = pipeline.is_disk_full || resources.is_disk_reserve_in_use;
-        resources.is_tree_full = pipeline.is_tree_full;
+        resources.is_disk_full = pipeline.is_log_full || resources.is_disk_reserve_in_use;
         resources.io_shortages = self.disk.shortage_count();
         resources
     }
@@ -635,16 +605,18 @@ impl AdminHandler {
         })
     }
 
-    fn lists(&self, reports: &[CoreReport], pipeline: &CoreReport) -> StatsListings {
-        StatsListings {
-            sessionless: reports
-                .iter()
-                .flat_map(|r| r.lists.sessionless.iter().copied())
-                .collect(),
-            ephemerals: pipeline.view.as_deref().map(ephemerals).unwrap_or_default(),
+    fn lists(&self, reports: &[CoreReport], main: &CoreReport) -> StatsListings {
+        let mut lists = StatsListings {
+            session_expiries: main.lists.session_expiries.clone(),
+            ephemerals: main.view.as_deref().map(ephemerals).unwrap_or_default(),
+            digest: main.lists.digest,
             expiry_step_ms: i64::from(self.settings.tick_time_ms),
-            ..pipeline.lists.clone()
+            ..StatsListings::default()
+        };
+        for report in reports {
+            lists.add_shard(&report.lists);
         }
+        lists
     }
 
     /// Returns the cores' reports, sorted by core.
@@ -739,29 +711,6 @@ fn watcher(client: shard::NodeWatcher) -> Watcher {
     }
 }
 
-fn totals(reports: &[CoreReport], pipeline: &CoreReport) -> LatencyTotals {
-    let mut operations = vec![LatencyHistogram::default(); Operation::ALL.len()];
-    let mut stages = vec![LatencyHistogram::default(); WriteStage::ALL.len()];
-    let mut queue_parts = vec![LatencyHistogram::default(); QueueParts::NAMES.len()];
-    for report in reports {
-        for (all, times) in queue_parts.iter_mut().zip(&report.queue_parts) {
-            all.merge(times);
-        }
-        for (all, times) in operations.iter_mut().zip(&report.times) {
-            all.merge(times);
-        }
-        for (all, times) in stages.iter_mut().zip(&report.stages) {
-            all.merge(times);
-        }
-    }
-    LatencyTotals {
-        operations,
-        stages,
-        queue_parts,
-        log: pipeline.log.clone(),
-    }
-}
-
 fn sample_usage(sample: RequestSample) -> LoadSample {
     let RequestSample {
         weight,
@@ -804,21 +753,6 @@ fn watch_usage(watch: &WatchSample) -> LoadSample {
         path,
         watches,
         ..LoadSample::default()
-    }
-}
-
-fn memory_parts(reports: &[CoreReport], pipeline: &CoreReport) -> MemoryParts {
-    let sum = |of: fn(&CoreReport) -> u64| reports.iter().map(of).sum::<u64>();
-    let of_pipeline =
-        |of: fn(&SequencerQueueStats) -> usize| pipeline.waits.as_ref().map_or(0, of) as u64;
-    MemoryParts {
-        tree: pipeline.tree_bytes,
-        watches: sum(|r| r.watch_bytes),
-        replies: sum(|r| r.stats.queued_bytes - r.stats.held_bytes),
-        requests: sum(|r| r.stats.held_bytes)
-            + of_pipeline(|waits| waits.forwarded_bytes + waits.parked_bytes),
-        partial_requests: sum(|r| r.stats.unparsed_bytes),
-        log: of_pipeline(|waits| waits.proposed_bytes),
     }
 }
 

@@ -38,13 +38,9 @@ pub(super) struct HealthMonitor {
 
 impl HealthMonitor {
     /// `failed_leader` is the id and the epoch of the last leader that this server has seen fail.
-    pub(super) fn tick(
-        &mut self,
-        server: &ServerShared,
-        stats: &ServerStats,
-        failed_leader: Option<(u16, u32)>,
-    ) {
-        self.failures.tick(stats.uptime_ms, failed_leader);
+    pub(super) fn tick(&mut self, server: &ServerShared, stats: &ServerStats) {
+        self.failures
+            .tick(stats.uptime_ms, stats.pipeline.failed_leader);
         let Some((own, query)) = self.started.take() else {
             return self.start_check(server, ServerStatus::of(stats, false));
         };

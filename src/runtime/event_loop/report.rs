@@ -1,10 +1,11 @@
 //! Builds one core's stats report: its counters, plus the lists that a command asks for.
-//! `admin_thread` aggregates the reports.
+//! The admin thread aggregates the reports.
 
 use crate::control::{CoreReport, TAKE};
 use crate::tls_layer::TlsLayer;
 use falconer_admin::fourletter::{SESSIONS, TOP};
-use falconer_admin::{ConnectionStats, SessionStats, StatsListings};
+use falconer_admin::history::LatencyTotals;
+use falconer_admin::{ConnectionStats, SessionStats, TreeStats, WatchStats};
 use falconer_config::fourletter::STATUS;
 use falconer_core::pipeline::ClockReading;
 use falconer_core::shard::Shard;
@@ -19,69 +20,40 @@ pub(super) fn of(
     word: [u8; 4],
     now: ClockReading,
 ) -> CoreReport {
-    let state = shard.state();
-    let watches = shard.watches();
-    let data = watches.data_watches();
-    let lists_connections = matches!(&word, b"stat" | b"cons" | b"dump") || word == SESSIONS;
-    let mut lists = StatsListings {
-        digest: state.digest(),
-        ..StatsListings::default()
-    };
-    if word == *b"dump" || word == TAKE {
-        lists.sessionless = sessionless(shard, now);
-    }
-    CoreReport {
+    let view = shard.state();
+    let mut report = CoreReport {
         core,
-        stats: shard.report(),
-        zxid: state.applied(),
-        nodes: state.node_count() as u64,
-        ephemerals: state.ephemeral_count() as u64,
-        skipped_changes: state.skipped_changes(),
-        data_bytes: state.data_bytes(),
-        sessions: state.session_count() as u64,
-        watches: watches.watch_count() as u64,
-        watch_bytes: watches.memory_bytes() as u64,
-        largest_client: if word == TAKE || word == STATUS {
-            shard.largest_client()
-        } else {
-            None
-        },
-        pinned_bytes: state.pinned_bytes() as u64,
-        data_watches: data.watches as u64,
-        watched_paths: data.paths as u64,
-        watching_connections: data.conns as u64,
-        connections: if lists_connections {
-            shard
-                .conns()
-                .map(|conn| connection_stats(shard, tls, conn, now))
-                .collect()
-        } else {
-            Vec::new()
-        },
-        identities: if word == SESSIONS {
-            shard.identities()
-        } else {
-            Vec::new()
-        },
-        internal_sessions: if word == SESSIONS {
-            let internal = shard.conns().filter(|conn| tls.is_internal(conn.id));
-            internal.map(|conn| conn.session.id()).collect()
-        } else {
-            Vec::new()
-        },
-        lists,
-        view: (word == *b"dump" || word == SESSIONS).then(|| state.clone()),
-        members: state.members().map(str::to_owned),
-        times: shard.meter().times().to_vec(),
-        stages: shard.meter().stages().to_vec(),
-        queue_parts: shard.meter().queue_parts().to_vec(),
-        some_watches: if word == TOP {
-            shard.sample_watches()
-        } else {
-            Vec::new()
-        },
+        shard: shard.report(),
+        watches: WatchStats::of(shard.watches()),
+        tree: TreeStats::of(view),
+        latencies: LatencyTotals::of_shard(shard.meter()),
+        members: view.members().map(str::to_owned),
         ..CoreReport::default()
+    };
+    report.lists.digest = view.digest();
+
+    if matches!(word, TAKE | STATUS) {
+        report.largest_client = shard.largest_client();
     }
+    if matches!(&word, b"dump" | &TAKE) {
+        report.lists.sessionless = sessionless(shard, now);
+    }
+    if matches!(&word, b"stat" | b"cons" | b"dump" | &SESSIONS) {
+        let stats = |conn| connection_stats(shard, tls, conn, now);
+        report.connections = shard.conns().map(stats).collect();
+    }
+    if matches!(&word, b"dump" | &SESSIONS) {
+        report.view = Some(view.clone());
+    }
+    if word == SESSIONS {
+        let internal = shard.conns().filter(|conn| tls.is_internal(conn.id));
+        report.lists.internal_sessions = internal.map(|conn| conn.session.id()).collect();
+        report.lists.identities = shard.identities().into_iter().collect();
+    }
+    if word == TOP {
+        report.some_watches = shard.sample_watches();
+    }
+    report
 }
 
 fn sessionless(shard: &Shard, now: ClockReading) -> Vec<(std::net::SocketAddr, i64)> {
@@ -103,7 +75,7 @@ fn connection_stats(
     now: ClockReading,
 ) -> ConnectionStats {
     let stats = &conn.stats;
-    let has_responded = stats.answers.count() > 0;
+    let has_responded = stats.responses.count() > 0;
     let session = (conn.phase == ConnPhase::Open).then(|| SessionStats {
         id: conn.session.id(),
         last_op: if has_responded {
@@ -125,7 +97,7 @@ fn connection_stats(
         },
         last_response_ms: stats.last_response_us / 1000,
         last_latency_ms: stats.last_latency_ms,
-        latency: stats.answers.latency(),
+        latency: stats.responses.latency(),
     });
     ConnectionStats {
         peer: conn.peer,
@@ -134,7 +106,7 @@ fn connection_stats(
         reading: !conn.paused && conn.phase != ConnPhase::FourLetter,
         queued: conn.pending.len() as u64,
         received: stats.received,
-        sent: stats.answers.count(),
+        sent: stats.responses.count(),
         watches: shard.watches().watched_by(conn.id) as u64,
         session,
     }

@@ -7,7 +7,7 @@ use crate::channel::commit_ring::CommitReader;
 use crate::channel::mesh::{ByteProducer, SlotConsumer};
 use crate::control::{
     CoreHandle, CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, KerberosResult,
-    PipelineMessage, ServerShared, TAKE, Uptime,
+    PipelineMessage, ServerShared, ShardSamples, TAKE, Uptime,
 };
 use crate::event_loop::report;
 use crate::event_loop::sockets::{ClientSockets, ClosedSocket};
@@ -603,8 +603,12 @@ impl ShardDriver {
         }
         let mut report = report::of(self.channels.core, &self.shard, &self.tls, word, now);
         if word == TAKE {
-            (report.samples, report.slowest) = self.shard.take_samples();
-            report.slow_clients = self.shard.take_slow_clients();
+            let (requests, slowest) = self.shard.take_samples();
+            report.samples = ShardSamples {
+                requests,
+                slowest,
+                slow_clients: self.shard.take_slow_clients(),
+            };
         }
         report
     }

@@ -14,6 +14,7 @@ use crate::lifecycle::{LifecycleEvent, StartError};
 use crate::os::abort::AbortOnPanic;
 use crate::os::listener::{ListenError, TcpListenSocket};
 use crate::peer::links::{LinkFailureKind, LinkFailureSource, LinkFailureThrottle};
+use falconer_admin::TreeStats;
 use falconer_config::{LearnersSection, Settings};
 use falconer_core::conn_id::ConnId;
 use falconer_core::pipeline::{ClockReading, CoreControl};
@@ -323,7 +324,7 @@ impl ZkLearnerDriver {
                     // The requester may have timed out.
                     let _ = to.send(CoreReport {
                         core: self.ends.core,
-                        zxid: self.machine.view().applied(),
+                        tree: TreeStats::of(self.machine.view()),
                         ..CoreReport::default()
                     });
                 }

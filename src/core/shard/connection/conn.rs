@@ -134,7 +134,7 @@ pub struct SubmittedRequest {
 #[derive(Clone, Copy, Default, Debug)]
 pub struct ConnStats {
     pub received: u64,
-    pub answers: ResponseStats,
+    pub responses: ResponseStats,
     pub last_opcode: i32,
     pub last_xid: i32,
     pub last_zxid: Zxid,

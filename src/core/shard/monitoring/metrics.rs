@@ -18,15 +18,17 @@ use std::net::SocketAddr;
 
 const FUTURE_ZXID_KEPT_MS: u64 = 60_000;
 
-/// Statistics of one shard, for the admin interfaces.
-#[derive(Clone, Copy, Default, Debug)]
+/// Statistics of one shard or the sum of several, for the admin interfaces.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ShardReport {
     pub counters: ShardCounters,
+    /// Open client connections, including one that has sent a four-letter command.
     pub connections: u64,
     pub received: u64,
-    pub answers: ResponseStats,
+    pub responses: ResponseStats,
     /// Watch events and responses to four-letter commands.
     pub sent_besides: u64,
+    /// Requests received but not yet answered.
     pub outstanding: u64,
     /// The last, minimum and maximum size of one send.
     pub response_sizes: SizeStats,
@@ -44,9 +46,43 @@ pub struct ShardReport {
 }
 
 impl ShardReport {
+    /// Adds the statistics of another shard.
+    pub fn merge(&mut self, other: &ShardReport) {
+        let ShardReport {
+            counters,
+            connections,
+            received,
+            responses,
+            sent_besides,
+            outstanding,
+            response_sizes,
+            events,
+            unparsed_bytes,
+            queued_bytes,
+            held_bytes,
+            answers_astray,
+            future_zxid,
+        } = *other;
+        self.counters.merge(&counters);
+        self.connections += connections;
+        self.received += received;
+        self.responses.merge(responses);
+        self.sent_besides += sent_besides;
+        self.outstanding += outstanding;
+        self.response_sizes.merge(response_sizes);
+        for (sum, count) in self.events.iter_mut().zip(events) {
+            *sum += count;
+        }
+        self.unparsed_bytes += unparsed_bytes;
+        self.queued_bytes += queued_bytes;
+        self.held_bytes += held_bytes;
+        self.answers_astray += answers_astray;
+        self.future_zxid = self.future_zxid.max(future_zxid);
+    }
+
     /// Returns the number of frames and four-letter command responses sent.
     pub fn sent(&self) -> u64 {
-        self.answers.count() + self.sent_besides
+        self.responses.count() + self.sent_besides
     }
 }
 
@@ -292,8 +328,8 @@ impl ShardMetrics {
         conn_stats.last_latency_ms = 0;
         // Nearly every read completes in the loop iteration in which it arrived.
         if at_us == self.now_us {
-            conn_stats.answers.prompt();
-            self.stats.answers.prompt();
+            conn_stats.responses.prompt();
+            self.stats.responses.prompt();
             self.meter.prompt(op);
         } else {
             self.record_late_response(conn_stats, op, self.now_us.saturating_sub(at_us));
@@ -303,8 +339,8 @@ impl ShardMetrics {
     #[inline(never)]
     fn record_late_response(&mut self, conn_stats: &mut ConnStats, op: i32, latency_us: u64) {
         conn_stats.last_latency_ms = latency_us / 1000;
-        conn_stats.answers.late(latency_us / 1000);
-        self.stats.answers.late(latency_us / 1000);
+        conn_stats.responses.late(latency_us / 1000);
+        self.stats.responses.late(latency_us / 1000);
         self.meter.count_late(op, latency_us);
     }
 }

@@ -24,6 +24,7 @@ use crate::peer::send_thread::SendThread;
 use crate::repair;
 use crate::ring::{IoEvent, IoRing};
 use cores::ResponseLanes;
+use falconer_admin::PipelineStats;
 use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::message::FromSequencer;
 use falconer_core::handoff::wake::CatchUpTimer;
@@ -442,33 +443,29 @@ impl PipelineDriver {
             .collect()
     }
 
-    /// Adds the stats that only the pipeline has to `report`: replication, latencies, memory use,
-    /// queue sizes and peers.
+    /// Adds the stats that only the pipeline has to `report`.
     pub(crate) fn add_to_report(&self, report: &mut CoreReport, now: ClockReading) {
         let PipelineStatus {
             sequencer,
             is_disk_full,
         } = self.pipeline.status();
         report.replication = self.replication(&sequencer, now);
-        report.log = Log {
+        report.integrity = self.pipeline.integrity_stats();
+        report.latencies.log = Log {
             sessions_expired: sequencer.sessions_expired,
             ..self.pipeline.timeline().log().clone()
         };
-        report.tree_bytes = self.pipeline.tree().memory_bytes() as u64;
-        report.is_tree_full = sequencer.is_tree_full;
-        report.is_disk_full = is_disk_full;
-        report.failed_leader = sequencer.zab.failed_leader;
-        report.log_wait_ms = self.write_timer.longest_wait_ms(self.server.now().ms);
-        report.snapshots_failed = self.snapshots_failed;
-        report.local_sessions = sequencer.local_sessions as u64;
-        report.integrity = self.pipeline.integrity_stats();
-        report.waits = Some(sequencer.queues);
-        report.quota_refusals = sequencer.quota_refusals;
-        report.linked = self
-            .peers
-            .as_ref()
-            .map(PeerLinkDriver::addresses)
-            .unwrap_or_default();
+        report.pipeline = PipelineStats {
+            tree_bytes: self.pipeline.tree().memory_bytes() as u64,
+            is_tree_full: sequencer.is_tree_full,
+            is_log_full: is_disk_full,
+            queues: Some(sequencer.queues),
+            log_wait_ms: self.write_timer.longest_wait_ms(self.server.now().ms),
+            snapshots_failed: self.snapshots_failed,
+            local_sessions: sequencer.local_sessions as u64,
+            failed_leader: sequencer.zab.failed_leader,
+            quota_refusals: sequencer.quota_refusals,
+        };
     }
 
     /// Handles a control message.

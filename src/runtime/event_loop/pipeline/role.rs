@@ -8,11 +8,11 @@ use crate::peer::driver::PeerLinkDriver;
 use crate::peer::links::PeerConnector;
 use falconer_admin::obstacles::Obstacles;
 use falconer_admin::status::ListChangeStatus;
-use falconer_admin::{Learner, ReplicationStats, ServerMode};
+use falconer_admin::{ReplicationStats, ServerMode};
 use falconer_core::pipeline::{ClockReading, ServiceState};
 use falconer_core::sequencer::{PendingListChange, SequencerStatus};
 use falconer_core::timing::LatencyHistogram;
-use falconer_zab::{LearnerStats, RoleStatus};
+use falconer_zab::RoleStatus;
 use falconer_zookeeper::election::ReportedLeader;
 use std::sync::atomic::Ordering;
 
@@ -292,28 +292,7 @@ impl PipelineDriver {
             lookings: self.role_tracker.lookings,
             diff_syncs: zab.diff_syncs,
             syncs: self.role_tracker.syncs.clone(),
-            learners: zab.learners.iter().map(learner_status).collect(),
+            learners: zab.learners.clone(),
         })
-    }
-}
-
-fn learner_status(stats: &LearnerStats) -> Learner {
-    let LearnerStats {
-        server,
-        is_voter,
-        counts,
-        synced,
-        behind_txns,
-        in_flight_bytes,
-        fed_by,
-    } = *stats;
-    Learner {
-        server,
-        is_voter,
-        counts,
-        synced,
-        behind_txns,
-        in_flight_bytes,
-        fed_by,
     }
 }

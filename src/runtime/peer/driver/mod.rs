@@ -27,7 +27,7 @@ use falconer_zab::peer::{
 use slab::Slab;
 use socket2::SockRef;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::{IpAddr, Shutdown};
+use std::net::Shutdown;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 
@@ -604,21 +604,6 @@ impl PeerLinkDriver {
 
     pub(crate) fn last_tick_ms(&self) -> u64 {
         self.now_ms
-    }
-
-    /// Returns the IP addresses of the connected peers.
-    pub(crate) fn addresses(&self) -> Vec<IpAddr> {
-        let address = |index: &usize| {
-            SockRef::from(&*self.conns[*index].socket)
-                .peer_addr()
-                .ok()?
-                .as_socket()
-        };
-        self.current
-            .values()
-            .filter_map(address)
-            .map(|address| address.ip().to_canonical())
-            .collect()
     }
 
     /// Replaces the set of peers to maintain links with.
