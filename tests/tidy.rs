@@ -15,9 +15,22 @@ const ACYCLIC: &[&str] = &[
     "src/host/",
     "src/log/",
     "src/runtime/",
+    "src/tree/",
     "src/wire/",
+    "src/zab/",
     "src/zookeeper/",
     "loadgen/src/",
+];
+/// Modules that form one type or state machine between them, and count as one in that check.
+const GROUPS: &[(&str, &[&str])] = &[
+    // `TxnApplier`.
+    ("src/tree/", &["apply", "removal"]),
+    // A parent's record, and what it holds.
+    ("src/tree/", &["records", "children", "nodes", "totals"]),
+    // The roles, which change into each other.
+    ("src/zab/", &["role", "election", "follower", "leader"]),
+    // `ZabContext`, whose parts add methods to it.
+    ("src/zab/", &["context", "replication", "timing", "voting"]),
 ];
 /// Modules whose files must not import each other in cycles.
 const ACYCLIC_FILES: &[&str] = &[
@@ -181,6 +194,24 @@ fn imports(directory: &str) -> BTreeMap<String, BTreeSet<String>> {
     imports
 }
 
+/// Returns [`imports`] with each of the [`GROUPS`] merged into its first module.
+fn imports_of_groups(directory: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let group_of = |module: &str| {
+        let has_module =
+            |(at, group): &&(&str, &[&str])| *at == directory && group.contains(&module);
+        let group = GROUPS.iter().find(has_module);
+        group.map_or(module, |(_, group)| group[0]).to_owned()
+    };
+    let mut merged: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for (module, used) in imports(directory) {
+        let group = group_of(&module);
+        let others = used.iter().map(|used| group_of(used));
+        let others: Vec<String> = others.filter(|used| *used != group).collect();
+        merged.entry(group).or_default().extend(others);
+    }
+    merged
+}
+
 #[test]
 fn every_file_has_a_module_comment() {
     let bad: Vec<_> = all()
@@ -194,7 +225,7 @@ fn every_file_has_a_module_comment() {
 #[test]
 fn modules_do_not_import_each_other_in_cycles() {
     for directory in ACYCLIC.iter().chain(ACYCLIC_FILES) {
-        let mut left = imports(directory);
+        let mut left = imports_of_groups(directory);
         assert!(
             left.values().any(|used| !used.is_empty()),
             "found no imports in {directory}"

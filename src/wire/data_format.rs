@@ -2,7 +2,7 @@
 //! it may send.
 //!
 //! An ensemble uses a format that all its servers read, and never goes back
-//! (`zab::protocol::upgrade`). To add a transaction or a field, add a constant here, and log the
+//! (`zab::replication::upgrade`). To add a transaction or a field, add a constant here, and log the
 //! addition only from that format on. Existing encodings never change.
 //!
 //! Formats share their numbers with [link versions](crate::link_version), which is why there is no

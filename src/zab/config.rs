@@ -1,9 +1,9 @@
 //! The inputs that the replication state machine starts from: its settings, and the state recovered
 //! from disk.
 
-use super::leader::priority::DEFAULT_PRIORITY;
 use super::replication::positions::Positions;
 use super::replication::relay::RELAY_SEATS;
+use super::voting::priority::DEFAULT_PRIORITY;
 use super::voting::quorum::Ensemble;
 use falconer_log::repair::CorruptRange;
 use falconer_log::snapshot::SnapshotPointer;

@@ -1,9 +1,8 @@
 //! The state that a server keeps across role changes: its log, its promise, the voters and the
 //! links. Every role's handlers borrow it.
 
-use super::election::{EpochLimit, PreVoteGrant};
-use super::leader::priority::Priorities;
 use super::outbox::Outbox;
+use super::replication::conflict::HistoryConflict;
 use super::replication::incoming::SnapshotFetch;
 use super::replication::log_state::LogState;
 use super::replication::relay::{RelayOffers, RequestedVotes};
@@ -11,11 +10,14 @@ use super::timing::liveness::{AbandonedLeader, LoopActivity};
 use super::timing::timeouts::Timeouts;
 use super::transitions::Transitions;
 use super::voting::bootstrap::BootstrapGuard;
+use super::voting::epoch_limit::EpochLimit;
 use super::voting::identity::DiskIdentity;
+use super::voting::priority::Priorities;
 use super::voting::restart::RestartGuard;
 use super::voting::voters::{VersionedMembership, VoterConfig};
+use super::voting::votes::PreVoteGrant;
 use super::voting::watermarks::AckWatermarks;
-use super::{HistoryConflict, ZabConfig, ZabEffect, ZabEvent, ZabStartState};
+use super::{ZabConfig, ZabEffect, ZabEvent, ZabStartState};
 use falconer_log::EpochPromise;
 use falconer_log::snapshot::SnapshotPointer;
 use falconer_wire::batch::LogPosition;

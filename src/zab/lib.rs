@@ -13,7 +13,8 @@
 //! opaque, except for membership ([`voters`]) and admission records.
 //!
 //! [`Zab`] passes each input to its current role. A role's handlers borrow the state that all roles
-//! share (`context`), and return the next role if it changes (`role`).
+//! share (`context`), and return the next role if it changes (`role`). The shared state, with
+//! its parts in `voting`, `timing` and `replication`, knows no role, and `protocol` knows neither.
 
 mod config;
 mod context;
@@ -39,18 +40,16 @@ mod tests;
 pub use config::{ZabConfig, ZabStartState};
 use context::ZabContext;
 pub use effects::{RoleChange, ZabCompletion, ZabEffect, ZabEvent, ZabOutput};
-use election::{EpochRequest, EpochVote, LookingState, PreVoteResponse};
+use election::{EpochRequest, LookingState};
 use falconer_log::snapshot::SnapshotPointer;
 use falconer_log::{AckWatermark, EpochPromise};
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
-pub use follower::HistoryConflict;
 pub use leader::TransferOutcome;
-pub use leader::priority;
-use leader::priority::{LeadershipMove, PriorityAnnouncement};
-use protocol::message::{Encode, ZabMessage};
+use protocol::message::{Encode, PriorityAnnouncement, ZabMessage};
 pub use protocol::{frame_kind, message};
+pub use replication::conflict::HistoryConflict;
 pub use replication::learners::LearnerStats;
 use replication::repair::LogRepair;
 pub use replication::{plan, positions};
@@ -58,9 +57,11 @@ use role::{PreVoteDelay, ZabRole};
 pub use status::ZabStatus;
 use std::sync::Arc;
 use transitions::Cause;
+use voting::priority::LeadershipMove;
 pub use voting::stop;
 use voting::voters::VersionedMembership;
-pub use voting::{quorum, voters, watermarks};
+use voting::votes::{EpochVote, PreVoteResponse};
+pub use voting::{priority, quorum, voters, watermarks};
 
 /// The current role, as reported to operators and the sequencer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

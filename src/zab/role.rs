@@ -2,9 +2,7 @@
 //! returns a [`NextRole`].
 
 use super::context::ZabContext;
-use super::election::{
-    AwaitedSuccessor, Campaign, CandidateState, EpochRequest, EpochVote, LookingState,
-};
+use super::election::{AwaitedSuccessor, Campaign, CandidateState, EpochRequest, LookingState};
 use super::follower::FollowerState;
 use super::leader::LeaderState;
 use super::protocol::message::ZabMessage;
@@ -12,6 +10,7 @@ use super::replication::learners::Learners;
 use super::replication::repair::LogRepair;
 use super::timing::liveness::is_sign_of_life;
 use super::transitions::Cause;
+use super::voting::votes::EpochVote;
 use super::{HistoryConflict, RoleChange, RoleStatus, ZabEvent};
 use falconer_wire::members::encode_optional_id;
 use std::collections::BTreeMap;

@@ -1,11 +1,11 @@
 //! The candidate role: promises a new epoch to itself, then requests votes for it. A leader that
 //! renews its epoch is a candidate too.
 
-use super::EpochVote;
 use crate::context::ZabContext;
 use crate::protocol::message::{EpochKind, ZabMessage};
 use crate::role::{NextRole, PreVoteDelay};
 use crate::transitions::Cause;
+use crate::voting::votes::EpochVote;
 use falconer_log::EpochPromise;
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;

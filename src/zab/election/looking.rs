@@ -1,11 +1,12 @@
 //! The looking role: a server without a leader holds pre-vote rounds until it may campaign, or
 //! until it accepts another server's epoch.
 
+use super::Campaign;
 use super::tally::{Mandate, Responses, tally};
-use super::{Campaign, PreVoteResponse};
 use crate::context::ZabContext;
 use crate::protocol::message::EpochKind;
 use crate::role::NextRole;
+use crate::voting::votes::PreVoteResponse;
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeSet;

@@ -10,12 +10,10 @@
 //! `tally` judges them, and `candidate` collects votes.
 
 mod candidate;
-mod epoch_limit;
 mod looking;
 mod tally;
 
 pub(super) use candidate::{Campaign, CandidateState};
-pub(super) use epoch_limit::EpochLimit;
 pub(super) use looking::{AwaitedSuccessor, LookingState};
 
 use super::context::ZabContext;
@@ -23,6 +21,7 @@ use super::follower::FollowerState;
 use super::protocol::message::{EpochKind, ZabMessage};
 use super::role::ZabRole;
 use super::voting::restart::RestartBlock;
+use super::voting::votes::{EpochVote, PreVoteGrant, PreVoteResponse};
 use super::voting::watermarks::DiskState;
 use falconer_log::EpochPromise;
 use falconer_wire::batch::LogPosition;
@@ -46,39 +45,6 @@ pub(super) struct EpochRequest {
     pub version: u16,
 }
 
-/// A peer's response to our pre-vote.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct PreVoteResponse {
-    pub granted: bool,
-    /// The peer's disk is admitted, so its vote counts.
-    pub member: bool,
-    /// The peer is empty, and an operator has declared the ensemble new.
-    pub bootstraps: bool,
-    pub cluster: u128,
-    /// The highest epoch that the peer has promised.
-    pub promised: u32,
-    pub last: LogPosition,
-}
-
-/// The contents of a granted `AckEpoch` message.
-#[derive(Clone, Debug)]
-pub(crate) struct EpochVote {
-    pub attempt: u64,
-    /// The voter's disk is admitted, so the vote counts.
-    pub member: bool,
-    pub disk_id: u128,
-    /// The last position of each epoch in the voter's log. The leader finds from it where their
-    /// logs diverge.
-    pub table: Vec<LogPosition>,
-}
-
-impl EpochVote {
-    /// Returns the zxid at which the voter's log ends.
-    pub(super) fn last(&self) -> Zxid {
-        self.table.last().map_or(Zxid::ZERO, |last| last.zxid)
-    }
-}
-
 /// Why a server does not vote for a candidate, which may be the server itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Rejection {
@@ -96,20 +62,6 @@ pub(super) enum Rejection {
     HasLeader,
     /// This server or the holder of its pre-vote grant goes first. Applies only to pre-votes.
     Outranked,
-}
-
-/// A granted pre-vote. Until its holder has had time to campaign, candidates that rank lower by
-/// (last zxid, server id) are rejected.
-#[derive(Clone, Debug)]
-pub(super) struct PreVoteGrant {
-    to: (Zxid, u16),
-    until_ms: u64,
-}
-
-impl PreVoteGrant {
-    pub(super) fn holder(&self) -> u16 {
-        self.to.1
-    }
 }
 
 impl ZabRole {

@@ -1,10 +1,11 @@
 //! Judges the responses to a pre-vote round. The same verdict decides whether a server campaigns,
 //! and tells an operator why it does not.
 
-use super::{PreVoteResponse, Rejection};
+use super::Rejection;
 use crate::context::ZabContext;
 use crate::protocol::message::EpochKind;
 use crate::voting::restart::RestartBlock;
+use crate::voting::votes::PreVoteResponse;
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;

@@ -3,13 +3,13 @@
 //! (`relay`). A follower acknowledges only durable batches and never truncates committed ones.
 
 mod ahead;
-mod conflict;
 mod relaying;
 mod silence;
 
 use super::context::ZabContext;
 use super::election::EpochRequest;
 use super::protocol::message::{EpochKind, SyncMode, ZabMessage};
+use super::replication::conflict::HistoryConflict;
 use super::replication::learners::Learners;
 use super::role::{NextRole, PreVoteDelay};
 use super::transitions::Cause;
@@ -24,8 +24,6 @@ use falconer_wire::raw_batch::RawBatch;
 use falconer_wire::zxid::Zxid;
 use relaying::RelayState;
 use silence::LeaderPoll;
-
-pub use conflict::HistoryConflict;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum FollowerStage {

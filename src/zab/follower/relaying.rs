@@ -2,9 +2,9 @@
 
 use super::{FollowerStage, FollowerState};
 use crate::context::ZabContext;
-use crate::election::EpochVote;
 use crate::protocol::message::ZabMessage;
 use crate::replication::relay::REPORT_BEATS;
+use crate::voting::votes::EpochVote;
 use falconer_wire::members::NO_SERVER;
 use falconer_wire::mutant;
 

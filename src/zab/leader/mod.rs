@@ -6,13 +6,12 @@
 //! which the others commit.
 
 mod preference;
-pub mod priority;
 mod transfer;
 
 pub use transfer::TransferOutcome;
 
 use super::context::ZabContext;
-use super::election::{Campaign, EpochVote};
+use super::election::Campaign;
 use super::protocol::message::{EpochKind, ZabMessage};
 use super::replication::learners::{Learner, Learners};
 use super::replication::relay::REPORT_BEATS;
@@ -20,6 +19,7 @@ use super::role::{NextRole, PreVoteDelay};
 use super::timing::liveness::OwnStall;
 use super::timing::timeouts::Silence;
 use super::transitions::Cause;
+use super::voting::votes::EpochVote;
 use super::voting::watermarks::AckWatermark;
 use super::{RoleChange, RoleStatus, ZabEvent};
 use falconer_wire::mutant;

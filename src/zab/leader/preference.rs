@@ -1,5 +1,5 @@
 //! Decides when a leader transfers the leadership to a voter with a higher priority
-//! (`zab::leader::priority`). Equal priorities cause no transfer.
+//! (`zab::voting::priority`). Equal priorities cause no transfer.
 
 use crate::context::ZabContext;
 use crate::replication::learners::{Learner, Learners};

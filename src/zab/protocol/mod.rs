@@ -1,5 +1,4 @@
-//! The messages between servers, and the negotiation of their version.
+//! The messages between servers.
 
 pub mod frame_kind;
 pub mod message;
-pub(super) mod upgrade;

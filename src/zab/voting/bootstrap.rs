@@ -14,7 +14,7 @@
 //! data.
 
 use crate::context::ZabContext;
-use crate::election::PreVoteResponse;
+use crate::voting::votes::PreVoteResponse;
 use falconer_log::EpochPromise;
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;

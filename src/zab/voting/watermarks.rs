@@ -21,9 +21,9 @@
 //! records who the first voters are.
 
 use crate::context::ZabContext;
-use crate::election::EpochVote;
 use crate::outbox::Outbox;
 use crate::protocol::message::ZabMessage;
+use crate::voting::votes::EpochVote;
 use crate::{RoleStatus, ZabEffect};
 use falconer_wire::batch::Batch;
 use falconer_wire::mutant;

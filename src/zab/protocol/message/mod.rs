@@ -8,8 +8,7 @@ pub use codec::{
 };
 
 use super::frame_kind::FrameKind;
-use crate::leader::priority::PriorityAnnouncement;
-use crate::voting::watermarks::AckWatermark;
+use falconer_log::AckWatermark;
 use falconer_log::repair::MissingBatch;
 use falconer_log::snapshot::SnapshotPointer;
 use falconer_wire::batch::{Batch, LogPosition};
@@ -18,6 +17,15 @@ use falconer_wire::limits::SNAPSHOT_CHUNK_BYTES;
 use falconer_wire::raw_batch::RawBatch;
 use falconer_wire::zxid::Zxid;
 use std::sync::Arc;
+
+/// A server's priority and links.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PriorityAnnouncement {
+    pub(crate) priority: u32,
+    /// An operator wants the sender to lead now.
+    pub(crate) asks_to_lead: bool,
+    pub(crate) links: Vec<u16>,
+}
 
 /// The purpose of a `NewEpoch` message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -6,7 +6,7 @@
 //! leader therefore knows of them, even if the server that failed has lost its memory.
 
 use crate::context::ZabContext;
-use crate::protocol::message::ZabMessage;
+use crate::protocol::message::{PriorityAnnouncement, ZabMessage};
 use std::collections::BTreeMap;
 
 /// The priority of a server that announces none.
@@ -23,15 +23,6 @@ const PROBATIONS_MAX: u64 = 60;
 pub enum LeadershipMove {
     Here,
     Away,
-}
-
-/// A server's priority and links.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct PriorityAnnouncement {
-    pub(crate) priority: u32,
-    /// An operator wants the sender to lead now.
-    pub(crate) asks_to_lead: bool,
-    pub(crate) links: Vec<u16>,
 }
 
 /// The current or last leadership, as this server has seen it. That of a named successor starts

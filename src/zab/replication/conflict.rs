@@ -20,7 +20,7 @@ impl HistoryConflict {
     pub(crate) const DISCONNECT_REASON: &str = "peer asked to truncate committed transactions";
 
     /// Returns the committed writes that a source lacks if it asks for a truncation at `to`.
-    pub(super) fn in_truncation(cx: &ZabContext, to: LogPosition) -> Option<HistoryConflict> {
+    pub(crate) fn in_truncation(cx: &ZabContext, to: LogPosition) -> Option<HistoryConflict> {
         let positions = cx.log.positions();
         let is_epoch_reused = positions.base().zxid <= to.zxid && !positions.has(to);
         let shared = if is_epoch_reused {
@@ -36,7 +36,7 @@ impl HistoryConflict {
     ///
     /// The leader's log continues from its snapshot. If it had a later commit of ours, it would
     /// have found a common position and needed no snapshot.
-    pub(super) fn in_snapshot(cx: &ZabContext, snapshot: LogPosition) -> Option<HistoryConflict> {
+    pub(crate) fn in_snapshot(cx: &ZabContext, snapshot: LogPosition) -> Option<HistoryConflict> {
         if snapshot.zxid >= cx.log.committed() {
             return None;
         }
