@@ -44,7 +44,7 @@ pub enum ZabEffect {
         offset: u64,
     },
     /// Store a chunk of the incoming snapshot. After the last chunk, verify and install the
-    /// snapshot, then call [`Zab::installed`](crate::Zab::installed).
+    /// snapshot, then call [`Zab::on_snapshot_installed`](crate::Zab::on_snapshot_installed).
     WriteSnapshot {
         pointer: SnapshotPointer,
         offset: u64,

@@ -375,7 +375,7 @@ impl Zab {
     }
 
     /// Reports whether the local disk is full.
-    pub fn set_full(&mut self, full: bool) {
+    pub fn set_disk_full(&mut self, full: bool) {
         if std::mem::replace(&mut self.cx.is_disk_full, full) != full
             && let Some(follower) = self.role.follower_mut()
         {
@@ -400,7 +400,7 @@ impl Zab {
 
     /// Discards uncommitted proposals from `first_zxid` on, which had not reached the log when
     /// leadership was lost.
-    pub fn forget_from(&mut self, first_zxid: Zxid) {
+    pub fn discard_proposals_from(&mut self, first_zxid: Zxid) {
         let to = self.cx.log.positions().before(first_zxid);
         assert!(
             to.zxid >= self.cx.log.durable().zxid,
@@ -497,7 +497,7 @@ impl Zab {
     }
 
     /// Reports that the snapshot has durably replaced the log.
-    pub fn installed(&mut self, pointer: SnapshotPointer, now_ms: u64) {
+    pub fn on_snapshot_installed(&mut self, pointer: SnapshotPointer, now_ms: u64) {
         let cx = self.cx.at(now_ms);
         cx.on_snapshot_installed(pointer);
         if let Some(follower) = self.role.follower_mut() {
@@ -516,7 +516,7 @@ impl Zab {
     }
 
     /// Notes that a committed record has admitted this server's disk.
-    pub fn admitted(&mut self) {
+    pub fn on_admitted(&mut self) {
         self.cx.on_admitted();
     }
 
@@ -529,14 +529,14 @@ impl Zab {
     }
 
     /// Adopts the membership from the leader's snapshot.
-    pub fn take_list(&mut self, list: VersionedMembership) {
+    pub fn adopt_membership(&mut self, list: VersionedMembership) {
         self.cx.voters.replace(list);
     }
 
     // ---- leadership
 
-    /// Starts a leadership check. Once [`Zab::confirmed`] reaches the returned round, this server
-    /// was still the leader at some time after this call.
+    /// Starts a leadership check. Once [`Zab::confirmed_round`] reaches the returned round, this
+    /// server was still the leader at some time after this call.
     pub fn barrier(&mut self) -> u64 {
         self.role
             .leader_mut()
@@ -546,7 +546,7 @@ impl Zab {
 
     /// Requests an epoch renewal, because the zxid counter is nearly exhausted or a newer data
     /// format is available.
-    pub fn renew_soon(&mut self) {
+    pub fn request_renewal(&mut self) {
         if let Some(leader) = self.role.leader_mut() {
             leader.request_epoch_after(leader.epoch);
         }
@@ -560,7 +560,7 @@ impl Zab {
 
     /// Starts a leadership transfer to `server`. The transfer is abandoned if it does not catch up
     /// in time.
-    pub fn hand_over(&mut self, server: u16) -> TransferOutcome {
+    pub fn start_transfer(&mut self, server: u16) -> TransferOutcome {
         self.role
             .leader_mut()
             .map_or(TransferOutcome::Unable, |leader| {
@@ -576,7 +576,7 @@ impl Zab {
             self.cx.announce_priority();
         }
         if asks_to_lead {
-            let outcome = self.hand_over(peer);
+            let outcome = self.start_transfer(peer);
             tracing::info!(peer, ?outcome, "a peer asks for the leadership");
         }
     }
@@ -618,7 +618,7 @@ impl Zab {
             .role
             .leader()
             .and_then(|leader| leader.best_successor(&self.cx));
-        successor.is_some_and(|server| self.hand_over(server) == TransferOutcome::Begun)
+        successor.is_some_and(|server| self.start_transfer(server) == TransferOutcome::Begun)
     }
 
     /// Starts a leadership transfer before shutdown. Returns false if this server does not lead or
@@ -630,7 +630,7 @@ impl Zab {
     }
 
     /// Steps down if the successors have the whole log, which starts an election at once.
-    pub fn yield_to_others(&mut self, now_ms: u64) {
+    pub fn complete_transfer(&mut self, now_ms: u64) {
         let cx = self.cx.at(now_ms);
         self.role.change(
             cx,

@@ -129,7 +129,7 @@ impl Zab {
 
     /// Returns how long a follower has been waiting for its disk to accept a batch or a promise,
     /// because it hangs or is out of space.
-    pub fn log_stalls_ms(&self) -> u64 {
+    pub fn follower_disk_wait_ms(&self) -> u64 {
         self.role
             .follower()
             .map_or(0, |follower| follower.disk_wait_ms(&self.cx))
@@ -198,7 +198,7 @@ impl Zab {
     }
 
     /// Whether a reconfiguration is in flight.
-    pub fn changes_members(&self) -> bool {
+    pub fn is_reconfiguring(&self) -> bool {
         self.cx.voters.changes()
     }
 
@@ -234,7 +234,7 @@ impl Zab {
     }
 
     /// Whether a leadership transfer is in flight. The caller stops proposing and calls
-    /// [`Zab::yield_to_others`] once all proposals are committed.
+    /// [`Zab::complete_transfer`] once all proposals are committed.
     pub fn is_yielding(&self) -> bool {
         self.role.leader().is_some_and(LeaderState::is_transferring)
     }
@@ -251,7 +251,7 @@ impl Zab {
     /// Whether the local disk lags too far to lead. Always false for a standalone server, which has
     /// no successor.
     pub fn disk_lags(&self) -> bool {
-        self.cx.is_lag_excessive(self.lag_ms())
+        self.cx.is_lag_excessive(self.leader_disk_wait_ms())
     }
 
     /// Returns how long the leader's oldest write may wait to become durable.
@@ -260,7 +260,7 @@ impl Zab {
     }
 
     /// Returns how long the leader's oldest write has been waiting to become durable.
-    pub fn lag_ms(&self) -> u64 {
+    pub fn leader_disk_wait_ms(&self) -> u64 {
         if self.role.is_leader() {
             self.cx.disk_lag_ms()
         } else {
@@ -269,7 +269,7 @@ impl Zab {
     }
 
     /// Returns the highest heartbeat round acknowledged by a quorum.
-    pub fn confirmed(&self) -> u64 {
+    pub fn confirmed_round(&self) -> u64 {
         self.role
             .leader()
             .map_or(0, |leader| leader.confirmed_round(&self.cx))

@@ -103,7 +103,7 @@ impl World {
             digest_enabled: true,
             ..AuthConfig::default()
         };
-        let replica = ShardConfig {
+        let shard_config = ShardConfig {
             auth: auth.clone(),
             bounds,
             audit: has_features.then(|| "zk".into()),
@@ -124,7 +124,7 @@ impl World {
         };
         let node = SequencerConfig {
             prepare,
-            ..SequencerConfig::alone(replica.server, 1)
+            ..SequencerConfig::alone(shard_config.server, 1)
         };
         let hub = Arc::new(FeedHub::new(falconer_core::feed::FeedConfig {
             always_buffer: has_features,
@@ -133,7 +133,7 @@ impl World {
         hub.limit_copies(1 << 20);
         let mut server = SoloServer::start(SoloConfig {
             feed: hub,
-            ..SoloConfig::new(replica, node)
+            ..SoloConfig::new(shard_config, node)
         });
         let bystander = server.accept(0, [1; 16]);
         server.shake_hands(bystander, 0, &[0; 16], 3_600_000);

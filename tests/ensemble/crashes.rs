@@ -123,7 +123,7 @@ pub(crate) fn missing_other_build() -> Option<String> {
 }
 
 /// Upgrades the servers to this build one at a time, and downgrades them again. Once all run this
-/// build, the ensemble may adopt a protocol version that the other build cannot read. The other
+/// build, the ensemble may adopt a data format that the other build cannot read. The other
 /// build must then reject the data directory without changing it.
 pub(crate) async fn an_upgrade_and_back() {
     let [before, this] = [
@@ -186,7 +186,7 @@ async fn switch_binary(ensemble: &mut Ensemble, load: &Load, build: &OsString, i
     }
 }
 
-/// Returns the protocol version in a server's superblock (docs/internals/data-files.md).
+/// Returns the data format in a server's superblock (docs/internals/data-files.md).
 fn data_version(ensemble: &Ensemble, id: u16) -> u32 {
     let superblock = std::fs::read(ensemble.data_dir(id).join("superblock"))
         .expect("the server has a superblock");

@@ -158,7 +158,7 @@ impl SequencerContext {
     pub(super) fn next_zxid(&mut self) -> Zxid {
         let last = self.proposals.last();
         if last.counter() >= self.config.counter_max {
-            self.zab.renew_soon();
+            self.zab.request_renewal();
         }
         assert!(
             last.counter() < u32::MAX,

@@ -204,7 +204,7 @@ impl Sequencer {
     /// Reports whether the local disk is low on space. Writes that grow the tree are rejected if
     /// too few disks have space.
     pub(crate) fn set_space_low(&mut self, space_low: bool) {
-        self.cx.zab.set_full(space_low);
+        self.cx.zab.set_disk_full(space_low);
     }
 
     /// Reports how far `state` has been applied. Call before `on_shard_message` in every loop

@@ -64,7 +64,7 @@ impl Sequencer {
             forwarded_bytes: self.cx.in_flight.forwarded.bytes(),
             longest_bytes: self.cx.in_flight.forwarded.longest_bytes(),
             parked_bytes: self.cx.parked.bytes(),
-            lag_ms: self.cx.zab.lag_ms(),
+            lag_ms: self.cx.zab.leader_disk_wait_ms(),
         }
     }
 

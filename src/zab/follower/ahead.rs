@@ -38,7 +38,7 @@ impl Zab {
     }
 
     /// Reports that the log has switched to a snapshot, which includes the batches that were ahead
-    /// of it. [`Zab::installed`] follows once the snapshot is loaded.
+    /// of it. [`Zab::on_snapshot_installed`] follows once the snapshot is loaded.
     pub fn on_log_replaced(&mut self) {
         self.cx.log.clear_ahead();
     }

@@ -156,7 +156,7 @@ fn a_snapshot_replaces_the_batches_that_are_ahead_of_the_log() {
     zab.on_log_replaced();
     zab.assert_invariants();
     assert!(zab.next_batch().is_none());
-    zab.installed(pointer, now_ms);
+    zab.on_snapshot_installed(pointer, now_ms);
     zab.assert_invariants();
 
     let LogPosition { zxid, chain } = pointer.position;

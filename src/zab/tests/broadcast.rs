@@ -58,7 +58,7 @@ fn a_follower_that_stops_acknowledging_is_disconnected() {
     for full in [false, true] {
         let (mut net, leader, epoch, _) = led(1000);
         let follower = 1 + leader % 3;
-        net.zab(follower).set_full(full);
+        net.zab(follower).set_disk_full(full);
         net.stalled = BTreeSet::from([follower]);
         net.propose(leader, Zxid::new(epoch, 1));
         let ack_stall_ms = net.zab(leader).cx.config.ack_stall_ms;

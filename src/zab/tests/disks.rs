@@ -10,7 +10,7 @@ fn a_leader_with_a_full_disk_transfers_leadership() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(KEPT_MS);
     let (old, epoch) = net.leader().unwrap();
-    net.zab(old).set_full(true);
+    net.zab(old).set_disk_full(true);
     assert!(!net.zab(old).lacks_disk_space(), "the others are a quorum");
     net.wait(500);
     let (new, later) = net.leader().unwrap();
@@ -34,13 +34,13 @@ fn leadership_is_not_passed_around_among_full_disks() {
     let (old, epoch) = net.leader().unwrap();
     let one = 1 + old % 3;
     let two = 1 + (old + 1) % 3;
-    net.zab(one).set_full(true);
+    net.zab(one).set_disk_full(true);
     net.wait(100);
     assert!(
         !net.zab(old).lacks_disk_space(),
         "two of three disks have space"
     );
-    net.zab(old).set_full(true);
+    net.zab(old).set_disk_full(true);
     net.wait(2 * KEPT_MS);
     assert_eq!(
         net.leader(),
@@ -48,17 +48,17 @@ fn leadership_is_not_passed_around_among_full_disks() {
         "one server with space is not a quorum"
     );
     assert!(net.zab(old).lacks_disk_space());
-    net.zab(one).set_full(false);
+    net.zab(one).set_disk_full(false);
     net.wait(500);
     let (new, _) = net.leader().unwrap();
     assert!(new == one || new == two);
     for server in &[one, two] {
-        net.zab(*server).set_full(true);
+        net.zab(*server).set_disk_full(true);
     }
     net.wait(2 * KEPT_MS);
     assert_eq!(net.leader().unwrap().0, new, "all disks are full");
-    net.zab(old).set_full(false);
-    net.zab(new).set_full(false);
+    net.zab(old).set_disk_full(false);
+    net.zab(new).set_disk_full(false);
     net.wait(100);
     assert!(
         !net.zab(new).lacks_disk_space(),
@@ -71,14 +71,14 @@ fn growth_is_rejected_without_a_quorum_of_disks_with_space() {
     let (mut net, leader, _, _) = led(500);
     let one = 1 + leader % 3;
     let two = 1 + (leader + 1) % 3;
-    net.zab(one).set_full(true);
+    net.zab(one).set_disk_full(true);
     net.wait(100);
     net.zab(leader).peer_down(two, 600);
     assert!(
         net.zab(leader).lacks_disk_space(),
         "one of the two running servers has a full disk"
     );
-    net.zab(one).set_full(false);
+    net.zab(one).set_disk_full(false);
     net.wait(100);
     assert!(
         !net.zab(leader).lacks_disk_space(),
@@ -92,17 +92,17 @@ fn a_stalled_log_is_detected() {
     let follower = 1 + leader % 3;
     net.wait(500);
     assert_eq!(
-        net.zab(follower).log_stalls_ms(),
+        net.zab(follower).follower_disk_wait_ms(),
         0,
         "no batch is queued for the log"
     );
     net.stalled = BTreeSet::from([follower]);
     net.propose(leader, Zxid::new(epoch, 1));
     net.wait(700);
-    assert!((680..=700).contains(&net.zab(follower).log_stalls_ms()));
+    assert!((680..=700).contains(&net.zab(follower).follower_disk_wait_ms()));
     net.stalled.clear();
     net.settle();
-    assert_eq!(net.zab(follower).log_stalls_ms(), 0);
+    assert_eq!(net.zab(follower).follower_disk_wait_ms(), 0);
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn a_server_with_a_replaced_disk_joins_quorums_after_admission() {
     net.wait(100);
     assert!(!counts(&mut net), "the admission is not committed yet");
     assert!(net.zab(1).awaits_admission());
-    net.zab(1).admitted();
+    net.zab(1).on_admitted();
     net.settle();
     assert!(counts(&mut net) && !net.zab(1).awaits_admission());
     net.cut = BTreeSet::from([5 - leader]);

@@ -64,7 +64,7 @@ fn a_leader_answers_while_it_renews_its_epoch() {
     let (mut net, leader, epoch, _) = led(500);
     let now_ms = net.now_ms;
     let zab = net.zab(leader);
-    zab.renew_soon();
+    zab.request_renewal();
     zab.renew(now_ms);
     assert_eq!(zab.role_status(), RoleStatus::Looking);
     assert_eq!(zab.responding_epoch(leader % 3 + 1), Some(epoch + 1));
@@ -227,7 +227,7 @@ fn reports_rollback(net: &mut ZabTestNet, server: u16, peer: u16, epoch: u32) ->
 fn a_delayed_vote_says_nothing_about_the_disk() {
     let (mut net, leader, old_epoch, followers) = led(500);
     let now_ms = net.now_ms;
-    net.zab(leader).renew_soon();
+    net.zab(leader).request_renewal();
     net.zab(leader).renew(now_ms);
     net.wait(2000);
     let (leader, epoch) = net.leader().unwrap();

@@ -13,7 +13,7 @@ fn an_empty_server_joins_at_any_epoch_and_follows_the_next_leader() {
         let (leader, epoch) = net.leader().unwrap();
         assert!(epoch > first);
 
-        net.zab(leader).set_full(true);
+        net.zab(leader).set_disk_full(true);
         net.wait(500);
         assert_eq!(
             net.servers[&1].published.last(),

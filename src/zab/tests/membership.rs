@@ -15,7 +15,7 @@ fn a_change_of_voters_needs_quorums_of_both_memberships() {
         first,
         "the new voter alone is not a quorum"
     );
-    assert!(net.zab(leader).changes_members());
+    assert!(net.zab(leader).is_reconfiguring());
     net.stuck.pop_first();
     net.settle();
     assert_eq!(net.zab(leader).committed(), first.next());
@@ -38,7 +38,7 @@ fn a_server_that_knows_older_voters_follows_and_elects_the_new_ones() {
     let away = (1..=3).find(|id| *id != leader).unwrap();
     let stays = (1..=3).find(|id| *id != leader && *id != away).unwrap();
     // The observer's disk is admitted.
-    net.zab(4).admitted();
+    net.zab(4).on_admitted();
     net.wait(100);
     net.cut = BTreeSet::from([away]);
     net.propose_voters(leader, Zxid::new(epoch, 1), &[stays, away, 4]);

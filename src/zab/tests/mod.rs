@@ -171,7 +171,7 @@ impl ZabTestNet {
             server.zab.on_durable(batch.position(), now_ms);
         }
         if server.writing.is_empty() {
-            server.zab.yield_to_others(now_ms);
+            server.zab.complete_transfer(now_ms);
             if server.zab.wants_renewal() {
                 server.zab.renew(now_ms);
             }

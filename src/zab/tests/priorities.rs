@@ -60,20 +60,20 @@ fn priority_0_leads_only_until_another_server_can() {
     let mut net = net(&[1, 1, 0]);
     assert_eq!(leaders(&mut net, 800), [3, 2]);
     net.wait(400);
-    assert_eq!(net.zab(2).hand_over(3), TransferOutcome::Unable);
+    assert_eq!(net.zab(2).start_transfer(3), TransferOutcome::Unable);
 }
 
 #[test]
 fn a_full_disk_or_a_missing_link_keeps_the_preferred_server_from_leading() {
     let mut net = net(&[2, 1, 1]);
     net.wait(500);
-    net.zab(1).set_full(true);
+    net.zab(1).set_disk_full(true);
     assert_eq!(leaders(&mut net, 2000), [3]);
     assert_eq!(
         net.zab(3).status().preferred_leader_note.unwrap(),
         "server 1 has a higher priority, but its disk is full"
     );
-    net.zab(1).set_full(false);
+    net.zab(1).set_disk_full(false);
     let now_ms = net.now_ms;
     net.zab(1).peer_down(2, now_ms);
     assert_eq!(leaders(&mut net, 2000), [3]);

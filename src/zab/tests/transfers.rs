@@ -22,7 +22,7 @@ fn a_leader_that_is_voted_out_hands_over_and_follows() {
 #[test]
 fn a_leader_that_is_voted_out_hands_over_to_full_disks() {
     let (mut net, old, epoch, others) = led(500);
-    net.zab(others[0]).set_full(true);
+    net.zab(others[0]).set_disk_full(true);
     net.propose_voters(old, Zxid::new(epoch, 1), &others);
     net.wait(2000);
     assert_eq!(net.leader().map(|(new, _)| new), Some(others[1]));
@@ -59,15 +59,18 @@ fn an_operator_transfers_leadership() {
     for server in [2, 4, 1] {
         let (old, epoch) = net.leader().unwrap();
         assert_eq!(
-            [6, 9].map(|who| net.zab(old).hand_over(who)),
+            [6, 9].map(|who| net.zab(old).start_transfer(who)),
             [TransferOutcome::Unable; 2],
             "an observer and an unknown server cannot lead"
         );
-        assert_eq!(net.zab(old).hand_over(server), TransferOutcome::Begun);
+        assert_eq!(net.zab(old).start_transfer(server), TransferOutcome::Begun);
         assert!(net.zab(old).is_yielding());
         net.wait(20);
         assert_eq!(net.leader(), Some((server, epoch + 1)));
-        assert_eq!(net.zab(server).hand_over(old), TransferOutcome::TooSoon);
+        assert_eq!(
+            net.zab(server).start_transfer(old),
+            TransferOutcome::TooSoon
+        );
         net.wait(500);
     }
 }
@@ -78,7 +81,10 @@ fn a_transfer_is_abandoned_if_the_successor_does_not_catch_up() {
     let successor = if old == 1 { 2 } else { 1 };
     net.stuck.insert(successor);
     net.propose(old, Zxid::new(epoch, 1));
-    assert_eq!(net.zab(old).hand_over(successor), TransferOutcome::Begun);
+    assert_eq!(
+        net.zab(old).start_transfer(successor),
+        TransferOutcome::Begun
+    );
     net.wait(200);
     assert!(net.zab(old).is_yielding());
     net.wait(200);
@@ -98,7 +104,10 @@ fn with_paused_successor(prepare: impl FnOnce(&mut ZabTestNet)) -> ZabTestNet {
     prepare(&mut net);
 
     let (old, _) = net.leader().unwrap();
-    assert_eq!(net.zab(old).hand_over(SUCCESSOR), TransferOutcome::Begun);
+    assert_eq!(
+        net.zab(old).start_transfer(SUCCESSOR),
+        TransferOutcome::Begun
+    );
     net.paused.insert(SUCCESSOR);
     net.settle();
     assert_eq!(net.leader(), None);
@@ -148,7 +157,7 @@ fn the_pre_vote_of_a_lagging_voter_does_not_end_a_transfer() {
 fn a_hung_successor_is_replaced_after_the_election_timeout_by_a_voter_with_space() {
     let mut net = with_paused_successor(|net| {
         for server in [3, 4, 5] {
-            net.zab(server).set_full(true);
+            net.zab(server).set_disk_full(true);
         }
     });
     net.wait(320);

@@ -325,7 +325,7 @@ impl Server {
             && self.reconfig.is_none()
             && self.zab.0.appended().zxid == self.zab.0.committed()
         {
-            self.zab.0.yield_to_others(NOW_MS);
+            self.zab.0.complete_transfer(NOW_MS);
         } else if self.proposes() && self.zab.0.members_version() == Zxid::ZERO {
             let voters = if self.zab.0.is_alone() {
                 Voters::only(self.id())
@@ -462,7 +462,7 @@ impl Server {
                 self.reconfig = self.reconfig.or(self
                     .zab
                     .0
-                    .changes_members()
+                    .is_reconfiguring()
                     .then(|| self.zab.0.members_version()));
                 self.propose(Op::NewEpoch { leader: self.id() }, shared);
             }

@@ -351,7 +351,7 @@ impl Pipeline {
         let appended = self.journal.appended().zxid;
         self.timeline
             .waits_for_log(self.sequencer.last_ordered(), appended, now.us);
-        if self.sequencer.zab().log_stalls_ms() > 0 {
+        if self.sequencer.zab().follower_disk_wait_ms() > 0 {
             let assured_bytes = self.journal.assured_bytes() as usize;
             self.sequencer.commit_ahead_of_log(assured_bytes, now.ms);
         }

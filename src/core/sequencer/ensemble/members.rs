@@ -236,7 +236,7 @@ impl Leader {
                 },
             );
         }
-        match cx.zab.hand_over(server) {
+        match cx.zab.start_transfer(server) {
             TransferOutcome::Begun => self.transfer = Some(*origin),
             TransferOutcome::Unable => self.respond(
                 cx,
@@ -301,7 +301,7 @@ impl Leader {
     /// Adopts a possibly uncommitted membership change from the log, which a new leader must
     /// complete.
     pub(crate) fn adopt_pending_reconfig(&mut self, cx: &SequencerContext) {
-        if self.reconfig.is_none() && cx.zab.changes_members() {
+        if self.reconfig.is_none() && cx.zab.is_reconfiguring() {
             self.reconfig = Some(PendingReconfig {
                 zxid: cx.zab.members_version(),
                 requester: None,
@@ -344,7 +344,7 @@ impl SequencerContext {
         let Some(members) = state.members().and_then(|text| Members::parse(text).ok()) else {
             return;
         };
-        self.zab.take_list(VersionedMembership {
+        self.zab.adopt_membership(VersionedMembership {
             since: Zxid(members.version),
             ensemble: Ensemble::from(&members),
         });

@@ -138,7 +138,7 @@ impl Sequencer {
             self.cx.zab.leave(now_ms);
         }
         if self.cx.zab.is_yielding() && self.cx.is_drained(self.leader.as_deref()) {
-            self.cx.zab.yield_to_others(now_ms);
+            self.cx.zab.complete_transfer(now_ms);
         }
 
         self.report_to_leader(now_ms);
@@ -278,7 +278,7 @@ impl Sequencer {
         self.finish_withdrawal();
         // The skipped transactions may have upgraded and closed any local session.
         self.local.end_all(&mut self.cx);
-        self.cx.zab.installed(pointer, now_ms);
+        self.cx.zab.on_snapshot_installed(pointer, now_ms);
         self.has_new_state = true;
         self.drain_zab_effects(now_ms);
     }

@@ -66,7 +66,7 @@ impl Leader {
         let confirmed = if self.barriers.is_empty() {
             0
         } else {
-            cx.zab.confirmed()
+            cx.zab.confirmed_round()
         };
         let is_due = |p: &mut BarrierResponse| {
             p.round <= confirmed || before.is_some_and(|zxid| p.after < zxid)

@@ -75,7 +75,7 @@ impl SequencerContext {
     fn drop_ahead(&mut self) {
         if let Some(first) = self.proposals.discard_ahead(self.zab.committed()) {
             falconer_wire::mark!("unlogged proposals discarded on loss of leadership");
-            self.zab.forget_from(first);
+            self.zab.discard_proposals_from(first);
         }
     }
 
@@ -154,7 +154,7 @@ impl SequencerContext {
     /// to another server.
     pub(crate) fn close_to_clients_if_stalled(&mut self, is_leader: bool, now_ms: u64) {
         let leaderless_ms = self.gate.leaderless_ms(now_ms);
-        let stalls_ms = self.zab.log_stalls_ms();
+        let stalls_ms = self.zab.follower_disk_wait_ms();
         if leaderless_ms.is_none() && stalls_ms == 0 {
             return self.on_leader_found(is_leader);
         }

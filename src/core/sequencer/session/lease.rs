@@ -236,7 +236,7 @@ impl Sequencer {
         }
 
         // A deposed leader would otherwise grant leases that its successor does not wait for.
-        let confirmed = self.cx.zab.confirmed();
+        let confirmed = self.cx.zab.confirmed_round();
         while let Some(leader) = self.leader.as_deref_mut()
             && let Some(grant) = leader.grants.pop_front_if(|grant| grant.round <= confirmed)
         {

@@ -67,7 +67,7 @@ pub(super) async fn restore(call: Call) -> HttpResponse {
 
 /// Stages the upload and replaces the tree. Returns the zxid of the replacing transaction.
 async fn stage_and_replace(call: &Call) -> Result<Zxid, RestoreError> {
-    let (to_reader, pieces) = mpsc::channel(CHUNKS_MAX);
+    let (to_reader, chunks) = mpsc::channel(CHUNKS_MAX);
     let (to_link, records) = mpsc::channel(CHUNKS_MAX);
     tokio::spawn(receive(
         call.take_body(),
@@ -78,8 +78,8 @@ async fn stage_and_replace(call: &Call) -> Result<Zxid, RestoreError> {
     let reader = spawn_blocking(move || {
         read(
             UploadReader {
-                from: pieces,
-                piece: Bytes::new(),
+                from: chunks,
+                chunk: Bytes::new(),
             },
             &to_link,
             memory_bytes,
@@ -106,7 +106,7 @@ async fn replace_with(
     loop {
         match timeout(KEEPALIVE_INTERVAL, records.recv()).await {
             Ok(None) => break,
-            Ok(Some(piece)) => stage_chunk(link, &piece).await?,
+            Ok(Some(chunk)) => stage_chunk(link, &chunk).await?,
             Err(_) => drop(
                 link.call(&Request::Exists {
                     path: PARTS.into(),
@@ -165,7 +165,7 @@ fn refusal(refused: Code) -> RestoreError {
 /// Forwards the request body in chunks. An interrupted or stalled upload is forwarded as an error.
 async fn receive(mut body: Body, idle: Duration, to: mpsc::Sender<io::Result<Bytes>>) {
     loop {
-        let piece = match timeout(idle, body.frame()).await {
+        let chunk = match timeout(idle, body.frame()).await {
             Ok(None) => return,
             Ok(Some(frame)) => frame
                 .map(|frame| frame.into_data().unwrap_or_default())
@@ -174,10 +174,10 @@ async fn receive(mut body: Body, idle: Duration, to: mpsc::Sender<io::Result<Byt
                 "the upload stalled for longer than admin.idle_timeout_ms",
             )),
         };
-        if let Err(error) = piece {
+        if let Err(error) = chunk {
             return drop(to.send(Err(error)).await);
         }
-        if to.send(piece).await.is_err() {
+        if to.send(chunk).await.is_err() {
             return discard(body).await;
         }
     }
@@ -204,9 +204,9 @@ async fn create_staging_parent(link: &mut InternalClient) -> Result<(), RestoreE
 
 /// Stages a chunk. The nodes get an ACL that matches no client, because they contain data that
 /// other ACLs protect.
-async fn stage_chunk(link: &mut InternalClient, piece: &[u8]) -> Result<(), RestoreError> {
+async fn stage_chunk(link: &mut InternalClient, chunk: &[u8]) -> Result<(), RestoreError> {
     let unreadable = EncodedAcl::write(&[(PERMS_ALL as u32, "ip", "255.255.255.255")]);
-    for part in piece.chunks(PART_BYTES) {
+    for part in chunk.chunks(PART_BYTES) {
         let path = Cow::Owned(format!("{PARTS}/"));
         let create = CreateRequest {
             path,
@@ -226,19 +226,19 @@ async fn stage_chunk(link: &mut InternalClient, piece: &[u8]) -> Result<(), Rest
 /// Adapts the upload to [`Read`] for a blocking thread.
 struct UploadReader {
     from: mpsc::Receiver<io::Result<Bytes>>,
-    piece: Bytes,
+    chunk: Bytes,
 }
 
 impl Read for UploadReader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        while self.piece.is_empty() {
+        while self.chunk.is_empty() {
             match self.from.blocking_recv() {
                 None => return Ok(0),
-                Some(piece) => self.piece = piece?,
+                Some(chunk) => self.chunk = chunk?,
             }
         }
-        let len = into.len().min(self.piece.len());
-        into[..len].copy_from_slice(&self.piece.split_to(len));
+        let len = into.len().min(self.chunk.len());
+        into[..len].copy_from_slice(&self.chunk.split_to(len));
         Ok(len)
     }
 }
@@ -296,7 +296,7 @@ fn read(source: impl Read, to: &mpsc::Sender<Vec<u8>>, memory_bytes: u64) -> Res
     let compression = Compression::of_snapshot(&start).unwrap_or(Compression::None);
     let (start, mut source) = peek(compression.open(source))?;
     // If the receiver is gone, it has already reported the error.
-    let give = |piece: &[u8]| to.blocking_send(piece.to_vec()).map_err(|_| ());
+    let give = |chunk: &[u8]| to.blocking_send(chunk.to_vec()).map_err(|_| ());
     if start == *b"FSNP" {
         return falconer_log::snapshot::stream::read(source, |chunk| {
             give(chunk).unwrap_or_default()
@@ -318,15 +318,15 @@ fn read(source: impl Read, to: &mpsc::Sender<Vec<u8>>, memory_bytes: u64) -> Res
         .write(give);
         return Ok(());
     }
-    let mut piece = Vec::with_capacity(PART_BYTES);
+    let mut chunk = Vec::with_capacity(PART_BYTES);
     loop {
-        piece.clear();
+        chunk.clear();
         let read = source
             .by_ref()
             .take(PART_BYTES as u64)
-            .read_to_end(&mut piece)
+            .read_to_end(&mut chunk)
             .map_err(|error| error.to_string())?;
-        if read == 0 || give(&piece).is_err() {
+        if read == 0 || give(&chunk).is_err() {
             return Ok(());
         }
     }

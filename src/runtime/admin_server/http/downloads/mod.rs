@@ -84,12 +84,12 @@ impl Body for DownloadBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, DownloadError>>> {
-        if let Some(piece) = self.first.take() {
-            return Poll::Ready(Some(piece.map(Frame::data)));
+        if let Some(chunk) = self.first.take() {
+            return Poll::Ready(Some(chunk.map(Frame::data)));
         }
         self.more
             .poll_recv(context)
-            .map(|piece| piece.map(|piece| piece.map(Frame::data)))
+            .map(|chunk| chunk.map(|chunk| chunk.map(Frame::data)))
     }
 }
 
@@ -543,10 +543,10 @@ fn send_oldest_snapshot(
         let mut offset = 0;
         let bytes = disk.len(&file)?;
         while offset < bytes {
-            let mut piece = vec![0; CHUNK_BYTES.min((bytes - offset) as usize)];
-            disk.read_at(&file, offset, &mut piece)?;
-            offset += piece.len() as u64;
-            if !sender.send_bytes(piece) {
+            let mut chunk = vec![0; CHUNK_BYTES.min((bytes - offset) as usize)];
+            disk.read_at(&file, offset, &mut chunk)?;
+            offset += chunk.len() as u64;
+            if !sender.send_bytes(chunk) {
                 break;
             }
         }
