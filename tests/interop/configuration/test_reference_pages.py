@@ -1,8 +1,10 @@
-"""The defaults and metrics in the manual are those of the server."""
+"""The defaults, metrics, commands and routes in the manual are those of the server."""
 
+import json
 import os
 import re
 import subprocess
+import textwrap
 import urllib.request
 
 import pytest
@@ -21,7 +23,16 @@ SUFFIXES = {"s": 1000, "kb": 1 << 10, "mb": 1 << 20}
 TLS = servers.ROOT / "tests" / "tls"
 # A leader exports these only once it has a follower, has sampled its threads, and has checked its health.
 LATE_METRICS = ("falconer_behind_txns", "falconer_thread_utilization", "falconer_certificate_overdue")
-GENERATED_METRICS = re.compile(r"(.*<!-- metrics: written by a test -->\n\n)(.*)(\n\n<!-- end of metrics -->.*)", re.DOTALL)
+
+
+def check_generated(page, name, wanted):
+    """Checks the part of a page between the marks for `name`. With `UPDATE=1`, this rewrites it instead."""
+    pattern = rf"(.*<!-- {name}: written by a test -->\n\n)(.*)(\n\n<!-- end of {name} -->.*)"
+    head, found, tail = re.fullmatch(pattern, page.read_text(), re.DOTALL).groups()
+    if os.environ.get("UPDATE"):
+        page.write_text(head + wanted + tail)
+    else:
+        assert found == wanted, "run this test with UPDATE=1"
 
 
 def test_stated_defaults_are_the_servers(tmp_path):
@@ -62,8 +73,6 @@ def ensemble_with_every_metric():
 
 
 def test_the_metrics_reference_is_that_of_the_server(ensemble_with_every_metric):
-    """With `UPDATE=1`, this rewrites the table instead."""
-
     def complete_exposition():
         port = ensemble_with_every_metric.leader().settings["admin.serverPort"]
         with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=30) as response:
@@ -71,9 +80,19 @@ def test_the_metrics_reference_is_that_of_the_server(ensemble_with_every_metric)
         return all(name in exposition for name in LATE_METRICS) and exposition
 
     wanted = metrics_table(eventually(complete_exposition, within_s=60, every_s=0.2))
-    page = DOCS / "monitoring" / "README.md"
-    head, found, tail = GENERATED_METRICS.fullmatch(page.read_text()).groups()
-    if os.environ.get("UPDATE"):
-        page.write_text(head + wanted + tail)
-    else:
-        assert found == wanted, "run this test with UPDATE=1"
+    check_generated(DOCS / "monitoring" / "README.md", "metrics", wanted)
+
+
+def test_the_command_reference_is_that_of_the_help():
+    text = subprocess.check_output([servers.BINARY, "help"], text=True, timeout=30)
+    groups = re.findall(r"^[^ \n].*:\n(?:  [a-z].*\n)+", text, re.MULTILINE)
+    check_generated(DOCS / "reference" / "cli.md", "commands", textwrap.indent("\n".join(groups).rstrip(), "    "))
+
+
+def test_the_route_reference_is_that_of_the_openapi_document():
+    paths = json.loads((servers.ROOT / "src" / "admin" / "openapi.json").read_text())["paths"]
+    rows = ["| Route | Purpose |", "|---|---|"]
+    for path, methods in paths.items():
+        if path.startswith("/api/") and path != "/api/openapi.json":
+            rows += [f"| `{method.upper()} {path}` | {operation['summary']} |" for method, operation in methods.items()]
+    check_generated(DOCS / "reference" / "http.md", "routes", "\n".join(rows))
