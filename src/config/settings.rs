@@ -569,7 +569,8 @@ declare_settings! {
 
     /// Four-letter commands and the admin HTTP server.
     admin: AdminSection {
-        /// Four-letter commands that the server accepts on the client port.
+        /// Four-letter commands that the server accepts on the client port. `srvr`, `stts` and
+        /// `stps` are always accepted.
         #[zoo = "4lw.commands.whitelist"]
         four_letter_words: Whitelist = Whitelist::default(), COMMANDS;
         /// Run the admin HTTP server, which provides the console, ZooKeeper's AdminServer commands,
