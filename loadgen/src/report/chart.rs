@@ -1,7 +1,7 @@
 //! Line and bar charts as inline SVG, coloured by the page's stylesheet. A chart with fewer than
 //! two points is omitted.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 const WIDTH: f64 = 1000.0;
 const HEIGHT: f64 = 290.0;
@@ -128,7 +128,7 @@ impl Chart<'_> {
     }
 
     /// Renders the chart, or nothing if it has fewer than two points.
-    pub(crate) fn svg(&self) -> Markup {
+    pub(crate) fn svg(&self) -> Html {
         let x = self.x.0;
         let y = self.y.0;
         let placed: Vec<Vec<(f64, f64)>> = self
@@ -142,7 +142,7 @@ impl Chart<'_> {
             })
             .collect();
         if placed.iter().flatten().count() < 2 {
-            return Markup::default();
+            return Html::default();
         }
         let frame = self.frame(&placed);
         let path = |points: &[(f64, f64)]| {
@@ -187,12 +187,12 @@ impl Chart<'_> {
     }
 }
 
-fn canvas(content: Markup) -> Markup {
+fn canvas(content: Html) -> Html {
     html! { svg viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } role="img" { (content) } }
 }
 
 /// Draws the ticks of the y axis as labelled lines.
-fn grid(frame: &PlotArea, (scale, format): Axis) -> Markup {
+fn grid(frame: &PlotArea, (scale, format): Axis) -> Html {
     html! {
         @for (at, label) in scale.marks(frame.y.0, frame.y.1, format) {
             @let at = frame.py(at);
@@ -202,16 +202,16 @@ fn grid(frame: &PlotArea, (scale, format): Axis) -> Markup {
     }
 }
 
-fn horizontal_line(class: &str, y: f64) -> Markup {
+fn horizontal_line(class: &str, y: f64) -> Html {
     html! { line class=(class) x1=(LEFT) x2=(WIDTH - RIGHT) y1=(tenths(y)) y2=(tenths(y)) {} }
 }
 
-fn x_label(x: f64, label: &str) -> Markup {
+fn x_label(x: f64, label: &str) -> Html {
     html! { text x=(tenths(x)) y=(HEIGHT - 6.0) text-anchor="middle" { (label) } }
 }
 
 /// Draws an event as a labelled vertical line.
-fn event_line(x: f64, label: &str) -> Markup {
+fn event_line(x: f64, label: &str) -> Html {
     // Put the label on the side with more space.
     let (label_x, anchor) = if x > WIDTH * 0.6 {
         (x - 6.0, "end")
@@ -228,14 +228,14 @@ fn event_line(x: f64, label: &str) -> Markup {
 }
 
 /// Renders grouped bars. Each group has a label and one percentage per name.
-pub(crate) fn bars(names: &[&str], groups: &[(String, Vec<f64>)]) -> Markup {
+pub(crate) fn bars(names: &[&str], groups: &[(String, Vec<f64>)]) -> Html {
     let most = groups
         .iter()
         .flat_map(|(_, values)| values)
         .copied()
         .fold(0.0, f64::max);
     if groups.len() < 2 || most <= 0.0 {
-        return Markup::default();
+        return Html::default();
     }
     let room = (WIDTH - LEFT - RIGHT) / groups.len() as f64;
     let top = nice_step(most * 5.0);
@@ -264,7 +264,7 @@ pub(crate) fn bars(names: &[&str], groups: &[(String, Vec<f64>)]) -> Markup {
     })
 }
 
-fn legend(names: &[&str]) -> Markup {
+fn legend(names: &[&str]) -> Html {
     let starts = names.iter().scan(LEFT, |next, name| {
         let start = *next;
         *next += 42.0 + 7.0 * name.chars().count() as f64;

@@ -3,7 +3,7 @@
 use super::Report;
 use super::chart::{Chart, ChartSeries};
 use super::html::{COUNT, LATENCY, section};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub(super) fn series<'a>(
 
 /// Renders a chart for each condition on a latency, with its limit and a line for each of the named
 /// searches. Without such a condition, the chart shows p99.
-pub(super) fn objective_charts(searches: &[(&str, &Report)]) -> Markup {
+pub(super) fn objective_charts(searches: &[(&str, &Report)]) -> Html {
     let chart = |limit: Option<&(String, f64)>| {
         let value = |point: &CurvePoint| match limit {
             Some((condition, _)) => point.conditions_us.get(condition).copied(),

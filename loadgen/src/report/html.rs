@@ -8,7 +8,7 @@ use super::files::latency_rows;
 use super::{Bottleneck, Limit, Report, curve_rows, qualified, si, us_text};
 use crate::actions::ActionResult;
 use crate::coordinator::SecondStats;
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 const STYLE: &str = include_str!("page.css");
 /// Threads that used less of a core are not listed.
@@ -49,7 +49,7 @@ pub(crate) fn html(report: &Report) -> String {
     page(&report.scenario, body)
 }
 
-fn by_offered_rate(report: &Report) -> Markup {
+fn by_offered_rate(report: &Report) -> Html {
     let lines = vec![
         series("p50", report, |point| Some(point.p50_us)),
         series("p99", report, |point| Some(point.p99_us)),
@@ -62,7 +62,7 @@ fn by_offered_rate(report: &Report) -> Markup {
     }
 }
 
-fn latency_distribution(report: &Report) -> Markup {
+fn latency_distribution(report: &Report) -> Html {
     let mut lines = vec![ChartSeries {
         name: "response",
         points: below_all(&report.spectrum),
@@ -91,7 +91,7 @@ fn latency_distribution(report: &Report) -> Markup {
 }
 
 /// Renders the headline result, the bottleneck and any errors.
-fn summary(report: &Report) -> Markup {
+fn summary(report: &Report) -> Html {
     let rate = si(report.ops_per_s);
     let headline = match &report.all {
         Some(_) if !report.curve.is_empty() => {
@@ -137,7 +137,7 @@ fn summary(report: &Report) -> Markup {
     }
 }
 
-fn tiles(report: &Report) -> Markup {
+fn tiles(report: &Report) -> Html {
     let latencies = report.all.iter().flat_map(|all| {
         [
             ("p50", all.p50_us),
@@ -161,7 +161,7 @@ fn tiles(report: &Report) -> Markup {
     }
 }
 
-fn error_list(examples: &[String]) -> Markup {
+fn error_list(examples: &[String]) -> Html {
     html! {
         @if let Some((first, others)) = examples.split_first() {
             p.bad { (first) @for example in others { br; (example) } }
@@ -169,15 +169,15 @@ fn error_list(examples: &[String]) -> Markup {
     }
 }
 
-fn recorded_latency(report: &Report) -> Markup {
+fn recorded_latency(report: &Report) -> Html {
     let Some((recorded, replayed)) = report.recorded_and_replayed() else {
-        return Markup::default();
+        return Html::default();
     };
     let rows = latency_rows([("recorded", recorded), ("replayed", replayed)]);
     table_section("Time from request to response", &rows)
 }
 
-fn over_time(report: &Report) -> Markup {
+fn over_time(report: &Report) -> Html {
     let series = |name, value: fn(&SecondStats) -> f64| {
         let point = |row: &SecondStats| (f64::from(row.second), value(row));
         let points = report.rows.iter().map(point).collect();
@@ -200,7 +200,7 @@ fn over_time(report: &Report) -> Markup {
     }
 }
 
-fn operations(report: &Report) -> Markup {
+fn operations(report: &Report) -> Html {
     let rows = latency_rows(report.named_latencies().chain(&report.servers));
     table_section("By operation, task and server", &rows)
 }
@@ -209,7 +209,7 @@ fn percent(value: f64) -> String {
     format!("{value:.0} %")
 }
 
-fn thread_utilization(report: &Report) -> Markup {
+fn thread_utilization(report: &Report) -> Html {
     let mut rows = vec![
         ["thread", "utilization", "running", "waiting for a core"]
             .map(String::from)
@@ -235,7 +235,7 @@ fn thread_utilization(report: &Report) -> Markup {
     table_section("Server utilization", &rows)
 }
 
-fn thread_costs(report: &Report) -> Markup {
+fn thread_costs(report: &Report) -> Html {
     let mut rows = vec![
         ["thread", "CPU time per operation", "share of one core"]
             .map(String::from)
@@ -256,7 +256,7 @@ fn thread_costs(report: &Report) -> Markup {
 }
 
 /// Lists the server metrics that changed during the run.
-fn server_metrics(report: &Report) -> Markup {
+fn server_metrics(report: &Report) -> Html {
     let servers = report.server_figures.iter().map(|(server, metrics)| {
         let changed = metrics.iter().filter(|(_, (start, end))| start != end);
         let mut rows = vec![["metric", "before", "after"].map(String::from).to_vec()];
@@ -273,7 +273,7 @@ fn server_metrics(report: &Report) -> Markup {
     }
 }
 
-fn environment(report: &Report) -> Markup {
+fn environment(report: &Report) -> Html {
     let header = serde_json::to_string_pretty(&report.header).expect("strings and numbers only");
     html! { section { details { summary { "Command and environment" } pre { (header) } } } }
 }
@@ -375,7 +375,7 @@ fn below_all(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
 }
 
 /// Renders a table whose first row is the header.
-pub(crate) fn table(rows: &[Vec<String>]) -> Markup {
+pub(crate) fn table(rows: &[Vec<String>]) -> Html {
     html! {
         @if let Some((header, body)) = rows.split_first() {
             table {
@@ -387,18 +387,18 @@ pub(crate) fn table(rows: &[Vec<String>]) -> Markup {
 }
 
 /// Renders a section with a table, unless that has only its header.
-fn table_section(heading: &str, rows: &[Vec<String>]) -> Markup {
+fn table_section(heading: &str, rows: &[Vec<String>]) -> Html {
     html! { @if rows.len() > 1 { (section(heading, &table(rows))) } }
 }
 
-pub(crate) fn page(title: &str, body: Markup) -> String {
+pub(crate) fn page(title: &str, body: Html) -> String {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
             meta charset="utf-8";
             meta name="viewport" content="width=device-width";
             title { (title) }
-            style { (PreEscaped(STYLE)) }
+            style { (Html::from_already_escaped_const(STYLE)) }
             body { (body) }
         }
     };
@@ -406,8 +406,9 @@ pub(crate) fn page(title: &str, body: Markup) -> String {
 }
 
 /// Renders a section, unless its content is empty.
-pub(crate) fn section(heading: &str, content: &Markup) -> Markup {
-    html! { @if !content.0.is_empty() { section { h2 { (heading) } (content) } } }
+pub(crate) fn section(heading: &str, content: &Html) -> Html {
+    let is_empty = content.clone().into_string().is_empty();
+    html! { @if !is_empty { section { h2 { (heading) } (content) } } }
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use super::shards::{SERIAL_THREADS, ShardRuns};
 use crate::report::chart::{Axis, Chart, ChartSeries, Scale};
 use crate::report::html::{LATENCY, whole_mark};
 use crate::report::us_text;
-use maud::Markup;
+use maud::Html;
 
 const RATE: Axis = (Scale::Linear, rate_mark);
 const IN_FLIGHT: Axis = (Scale::Log, |count| rate_text(count, 3));
@@ -36,7 +36,7 @@ fn chart(
     ceilings: &[Ceiling],
     (x, y): (Axis, Axis),
     points: impl Fn(&Ceiling) -> Vec<(f64, f64)>,
-) -> Markup {
+) -> Html {
     let lines = ceilings.iter().map(|ceiling| ChartSeries {
         name: &ceiling.workload.name,
         points: points(ceiling),

@@ -2,7 +2,7 @@
 
 use crate::report::html::{page, section, table};
 use falconer_host::table::markdown_table;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// A part of a report. Text may have code between backticks.
 pub(super) enum Block {
@@ -15,7 +15,7 @@ pub(super) enum Block {
     /// The first row is the header.
     Table(Vec<Vec<String>>),
     /// A caption and an SVG, which only the HTML has.
-    Chart(&'static str, Markup),
+    Chart(&'static str, Html),
 }
 
 impl Block {
@@ -61,7 +61,7 @@ pub(super) fn html(blocks: &[Block]) -> String {
     page("falconer-loadgen scale", body)
 }
 
-fn inline(text: &str) -> Markup {
+fn inline(text: &str) -> Html {
     html! {
         @for (at, part) in text.split('`').enumerate() {
             @if at % 2 == 0 { (part) } @else { code { (part) } }
