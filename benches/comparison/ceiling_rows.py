@@ -18,6 +18,7 @@ LOADS: dict[str, tuple[str, Load, Sequence[str]]] = {
     "ycsb-c": ("YCSB C", Load("ycsb-c", CONNECTIONS, OUTSTANDING, 64, 1_000_000), WITHOUT_ETCD),
 }
 RATE, CORES, CPUS_ALLOWED, GENERATOR = "requests per second", "cores used", "cores allowed", "cores used by the generator"
+SNAPSHOTS = "snapshots"
 
 
 def ceiling(workload: str, bench: Bench) -> Rounds:
@@ -25,6 +26,7 @@ def ceiling(workload: str, bench: Bench) -> Rounds:
 
     def values(usage: Usage) -> Values:
         measures = {RATE: usage.requests_per_s, CORES: usage.cores, CPUS_ALLOWED: usage.cpus, GENERATOR: usage.generator_cores}
+        measures[SNAPSHOTS] = usage.snapshots
         return {f"{title}: {measure}": value for measure, value in measures.items()}
 
     return saturate(bench, names, load, 1, ONE_CPU, values)

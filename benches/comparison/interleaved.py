@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import servers
+from embedded_keeper import LARGER_BATCHES, EmbeddedKeeper
 
 Report = dict[str, Any]
 # The value of each measure in one round.
@@ -24,8 +25,11 @@ Rounds = dict[str, dict[str, list[float]]]
 # A server or an ensemble. The module `servers` has no annotations.
 Service = Any
 
-THIS, OTHER, ZOOKEEPER, ETCD, LOG_ONLY = CONTENDERS = "Falconer", "Other build", "ZooKeeper", "etcd", "log-only"
+CONTENDERS = "Falconer", "Other build", "ZooKeeper", "Keeper", "Keeper, larger batches", "etcd", "log-only"
+THIS, OTHER, ZOOKEEPER, KEEPER, BATCHING_KEEPER, ETCD, LOG_ONLY = CONTENDERS
 BUILDS = (THIS, OTHER)
+# Both are measured, and a page shows the better one of each row as KEEPER.
+KEEPERS = (KEEPER, BATCHING_KEEPER)
 CPUS = tuple(sorted(os.sched_getaffinity(0)))
 # A measure of every round. It is a share of the time of all CPUs.
 STOLEN = "Time that the hypervisor took, %"
@@ -201,6 +205,9 @@ class Bench(contextlib.ExitStack):
         program, more = self.options.programs[name], [str(word) for word in arguments]
         if name == LOG_ONLY:
             return log_only_ensemble(directory, program, count) if count > 1 else LogOnly(directory, program, size=size)
+        if name in KEEPERS:
+            assert count == 1, "the embedded Keeper cannot form an ensemble"
+            return EmbeddedKeeper(name, directory, program, LARGER_BATCHES if name == BATCHING_KEEPER else {})
         if name == ETCD:
             ports = [servers.free_port() for _ in range(count)]
             return servers.Ensemble(ETCD, count, lambda number, _: Etcd(directory / str(number), program, number, ports))

@@ -6,10 +6,11 @@ import re
 from collections.abc import Sequence
 
 import servers
-from interleaved import BUILDS, CONTENDERS, CPUS, ETCD, THIS, ZOOKEEPER, Bench, Load, Report, Rounds, Values, cpu_us, settle
+from interleaved import BUILDS, CONTENDERS, CPUS, ETCD, KEEPERS, THIS, ZOOKEEPER, Bench, Load, Report, Rounds, Values, cpu_us, settle
 
 ONE_CPU = CPUS[-1:]
 ZOOKEEPER_LIKE = (*BUILDS, ZOOKEEPER)
+WITH_KEEPER = (*ZOOKEEPER_LIKE, *KEEPERS)
 GETS, SETS = Load("read", keys=10_000), Load("write", keys=10_000)
 BLOCKING = Load("mixed", 50, 1, keys=10_000)
 # The title, the load, and the contenders that can run it.
@@ -17,8 +18,8 @@ LOADS: dict[str, tuple[str, Load, Sequence[str]]] = {
     "set": ("Set", SETS, CONTENDERS),
     "get": ("Get", GETS, CONTENDERS),
     "create": ("Create", Load("create"), CONTENDERS),
-    "lock": ("Lock and unlock on a deep path", Load(str(servers.REPO / "benches/locks.toml"), 8, 16, flags=("--depth", 6)), ZOOKEEPER_LIKE),
-    "insert": ("Request of a ClickHouse insert", Load("clickhouse-insert", 8, 16, 180), ZOOKEEPER_LIKE),
+    "lock": ("Lock and unlock on a deep path", Load(str(servers.REPO / "benches/locks.toml"), 8, 16, flags=("--depth", 6)), WITH_KEEPER),
+    "insert": ("Request of a ClickHouse insert", Load("clickhouse-insert", 8, 16, 180), WITH_KEEPER),
     "large": ("Set of 64 KiB", Load("write", 10, 4, 64 << 10, keys=200), CONTENDERS),
 }
 THREAD_PER_STAGE = '[threads]\nshards = 1\npipeline = "dedicated"\npinning = "none"\n[tuning]\napply = "dedicated"\n'

@@ -16,7 +16,7 @@ import charts
 import ensemble_rows
 import failover_rows
 import profile_rows
-from interleaved import OTHER, STOLEN, THIS, ZOOKEEPER, Report, Rounds
+from interleaved import KEEPER, KEEPERS, LOG_ONLY, OTHER, STOLEN, THIS, ZOOKEEPER, Report, Rounds
 from tables import contenders, markdown, rounded, show, show_rounds, table
 
 ROUNDS_MIN = 3
@@ -43,6 +43,26 @@ def publishable(measures: Rounds, steal_max: float) -> Rounds:
     return kept
 
 
+def with_better_keeper(measures: Rounds) -> Rounds:
+    """Keeps the Keeper whose median is better in the row's first measure, or neither if one of them lacks figures."""
+    kept = {title: {name: values for name, values in rounds.items() if name not in KEEPERS} for title, rounds in measures.items()}
+    first = next(iter(measures), "")
+    if measures.get(first, {}).keys() >= set(KEEPERS):
+        pick = max if first.endswith(ceiling_rows.RATE) else min
+        better = pick(KEEPERS, key=lambda name: statistics.median(measures[first][name]))
+        for title, rounds in measures.items():
+            kept[title] |= {KEEPER: rounds[better]} if better in rounds else {}
+    return {title: rounds for title, rounds in kept.items() if rounds}
+
+
+def growth_note(snapshots: dict[str, list[float]]) -> str:
+    def span(counts: list[float]) -> str:
+        return f"{min(counts):g}" + f" to {max(counts):g}" * (max(counts) > min(counts))
+
+    spans = [f"{name} {span(snapshots[name])}" for name in contenders({"": snapshots}) if name != LOG_ONLY]
+    return "‡ The tree grows throughout." + f" Snapshots per round: {', '.join(spans)}." * bool(spans)
+
+
 def ceilings(measures: Rounds) -> str:
     names = contenders(measures)
     titles = [title for title, _, _ in ceiling_rows.LOADS.values() if f"{title}: {ceiling_rows.RATE}" in measures]
@@ -58,11 +78,16 @@ def ceilings(measures: Rounds) -> str:
         allowed = values(title, ceiling_rows.CPUS_ALLOWED, name)
         return f"{show_rounds(values(title, ceiling_rows.CORES, name))} of {allowed[0]:g}" if allowed else ""
 
-    rates, used = ([[title, *(cell(title, name) for name in names)] for title in titles] for cell in (rate, cores))
-    parts = [markdown(["Requests per second", *names], rates), markdown(["Cores used, of those allowed", *names], used)]
+    creates = ceiling_rows.LOADS["create"][0]
+    rates = [[title + " ‡" * (title == creates), *(rate(title, name) for name in names)] for title in titles]
+    used = [[title, *(cores(title, name) for name in names)] for title in titles]
+
+    parts = [markdown(["Requests per second", *names], rates)]
     if "†" in parts[0]:
-        parts.insert(1, f"† The generator used at least {GENERATOR_BUSY:.0%} of its core, so the server may be able to do more.")
-    return "\n\n".join(parts)
+        parts.append(f"† The generator used at least {GENERATOR_BUSY:.0%} of its core, so the server may be able to do more.")
+    if creates in titles:
+        parts.append(growth_note(measures.get(f"{creates}: {ceiling_rows.SNAPSHOTS}", {})))
+    return "\n\n".join([*parts, markdown(["Cores used, of those allowed", *names], used)])
 
 
 def profiles(measures: Rounds) -> str:
@@ -80,7 +105,7 @@ class Page:
 
     def __init__(self, path: pathlib.Path, saved: Report, rows: dict[str, str], chart_directory: pathlib.Path, steal_max: float) -> None:
         self.path, self.saved, self.chart_directory = path, saved, chart_directory
-        results = {row: publishable(saved["rows"][row]["measures"], steal_max) for row in rows if row in saved["rows"]}
+        results = {row: with_better_keeper(publishable(saved["rows"][row]["measures"], steal_max)) for row in rows if row in saved["rows"]}
         self.results = {row: measures for row, measures in results.items() if measures}
         self.blocks = {row: rows[row] for row in self.results}
 

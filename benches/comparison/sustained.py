@@ -12,8 +12,8 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 
 import servers
-from interleaved import (ETCD, LOG_ONLY, THIS, ZOOKEEPER, Bench, Load, Report, Rounds, Service, Values, kernel_time_us, on_cpus,
-                         other_cpus, process_time_us, run_time_us, settle)
+from interleaved import (CPUS, ETCD, KEEPERS, LOG_ONLY, THIS, ZOOKEEPER, Bench, Load, Report, Rounds, Service, Values, kernel_time_us,
+                         on_cpus, other_cpus, process_time_us, run_time_us, settle)
 
 # Longer than any row, because a rival's generator is paused during the other contenders' rounds.
 LOAD_S = 7200
@@ -26,6 +26,9 @@ SETUP_S = 5
 SNAPSHOT_S = 2
 # The generator's wait for a core would count as the servers' latency. Without root, `nice` only warns.
 OPEN_LOOP_NICENESS = -15
+# The name of a snapshot file of Falconer or ZooKeeper, of Keeper, or of etcd.
+SNAPSHOT_NAME = re.compile(r"snapshot\.[0-9a-f]+|snapshot_\d+\w*\.bin(\.zstd)?|.*\.snap")
+POLL_S = 0.2
 READ_ONLY = ("read", "ycsb-c")
 # Creates fill gigabytes within a few minutes.
 HEAP = "8g"
@@ -41,6 +44,8 @@ class Usage:
     generator_cores: float
     # The number of CPUs on which the servers may run.
     cpus: int
+    # The snapshot files that have appeared on the first server.
+    snapshots: int
 
     @property
     def cpu_us_per_request(self) -> float:
@@ -51,6 +56,8 @@ def received_requests(server: Service) -> int | None:
     """Returns None if the server did not respond in time."""
     if server.name == LOG_ONLY:
         return 0
+    if server.name in KEEPERS:
+        return int(server.received_requests())
     if server.name == ETCD:
         counts = re.findall(r'^grpc_server_started_total\{grpc_method="(?:Put|Range)".* (\S+)$', server.get("/metrics"), re.MULTILINE)
     else:
@@ -67,6 +74,7 @@ class RunningLoad:
         self.options, self.service, self.load = bench.options, service, load
         self.members = getattr(service, "servers", [service])
         self.earlier_requests = self.requests()
+        self.seen_snapshots: set[str] = set()
 
         if service.name == ETCD:
             words = bench.etcd_command(service, load, 0, LOAD_S)
@@ -98,24 +106,26 @@ class RunningLoad:
         while self.generator.poll() is None and time.monotonic() < deadline:
             if is_done():
                 return
-            time.sleep(0.2)
+            time.sleep(POLL_S)
         raise RuntimeError(f"the load on {self.service.name} has ended before {what}")
 
-    def newest_snapshot(self) -> str:
-        """Returns a text that grows with each snapshot of the first server."""
-        pattern = "*.snap" if self.service.name == ETCD else "snapshot.*"
-        # ZooKeeper does not pad the zxid in the name.
-        return max((file.name.rjust(64) for file in self.members[0].directory.rglob(pattern)), default="")
+    def count_snapshots(self) -> int:
+        """Returns the number of the first server's snapshots that any call has seen. Servers delete old ones, so call it often."""
+        self.seen_snapshots |= {file.name for file in self.members[0].directory.rglob("*snap*") if SNAPSHOT_NAME.fullmatch(file.name)}
+        return len(self.seen_snapshots)
 
     def until_snapshot(self, least_s: float) -> None:
         """A load without writes has no snapshots to wait for, and neither has log-only."""
-        time.sleep(least_s)
+        end = time.monotonic() + least_s
+        while (left_s := end - time.monotonic()) > 0:
+            time.sleep(min(left_s, POLL_S))
+            self.count_snapshots()
 
-        before = self.newest_snapshot()
+        before = self.count_snapshots()
         has_none = self.load.workload in READ_ONLY or self.service.name == LOG_ONLY
         # Each cycle multiplies the tree, so a few of them would fill the memory.
         is_growing = self.load.workload == "create" and self.service.name == THIS.lower()
-        self.wait_until("a snapshot", lambda: has_none or is_growing or self.newest_snapshot() > before)
+        self.wait_until("a snapshot", lambda: has_none or is_growing or self.count_snapshots() > before)
 
     def requests(self) -> int:
         for _ in range(10):
@@ -132,12 +142,13 @@ class RunningLoad:
         return self.requests(), time.monotonic(), run_time_us(self.service) + kernel_time_us(), process_time_us(self.generator.pid)
 
     def usage_during(self, wait: Callable[[float], None], seconds: float) -> Usage:
-        before = self.counters()
+        earlier_snapshots, before = self.count_snapshots(), self.counters()
         wait(seconds)
 
         requests, took_s, cpu_us, generator_us = (end - start for start, end in zip(before, self.counters(), strict=True))
         cpus = len(os.sched_getaffinity(self.service.pids[0]))
-        return Usage(requests / took_s, cpu_us / took_s / 1e6, generator_us / took_s / 1e6, cpus)
+        snapshots = self.count_snapshots() - earlier_snapshots
+        return Usage(requests / took_s, cpu_us / took_s / 1e6, generator_us / took_s / 1e6, cpus, snapshots)
 
     def measure(self) -> Usage:
         """Lasts from a snapshot to a later one."""
@@ -211,7 +222,8 @@ def paused_rival(bench: Bench, name: str, load: Load, count: int) -> Iterator[Ru
 def saturate(bench: Bench, names: Sequence[str], load: Load, count: int, cpus: Sequence[int], values: Callable[[Usage], Values]) -> Rounds:
     """Measures `count` servers, which start anew on `cpus` for each round.
 
-    ZooKeeper and etcd instead keep their processes and their generator, and may use all CPUs, which makes them faster.
+    ZooKeeper and etcd instead keep their processes and their generator, and may use all CPUs, which makes them faster. Keeper may use
+    all CPUs too, but starts anew, because it needs no long warm-up.
     """
     def measure(name: str) -> Values:
         if name in rivals:
@@ -220,7 +232,8 @@ def saturate(bench: Bench, names: Sequence[str], load: Load, count: int, cpus: S
             rivals[name].pause()
             return values(usage)
 
-        with bench.running(bench.make(name, count, size=load.size), cpus) as service, on_cpus(other_cpus(cpus)):
+        allowed = CPUS if name in KEEPERS else cpus
+        with bench.running(bench.make(name, count, size=load.size), allowed) as service, on_cpus(other_cpus(allowed)):
             return values((log_only_usage if name == LOG_ONLY else steady_usage)(bench, service, load))
 
     with contextlib.ExitStack() as stack:
