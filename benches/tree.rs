@@ -4,7 +4,7 @@
 //! `cargo bench --bench tree` uses a million nodes unless `NODES` is set, and
 //! `cargo test --benches` uses 2,000. With `-- pauses`, it measures only batch times.
 
-use falconer_core::handoff::committed::CommittedBatch;
+use falconer_core::handoff::committed::{CommittedBatch, Recipients};
 use falconer_tree::snapshot::{SnapshotEncoder, SnapshotLoader};
 use falconer_tree::{TreeState, path};
 use falconer_wire::aligned::AlignedBuf;
@@ -89,7 +89,11 @@ impl TreeBench {
         ));
         let start = Instant::now();
         self.state.tidy(2);
-        drop(CommittedBatch::new(&mut self.state, batch.clone(), 0, 0));
+        drop(CommittedBatch::new(
+            &mut self.state,
+            batch.clone(),
+            &Recipients::default(),
+        ));
         self.batches_ns.push(start.elapsed().as_nanos() as u32);
         self.changes += u64::from(batch.header().count);
         self.spare = Arc::into_inner(batch).map(Batch::into_buffer);

@@ -4,7 +4,7 @@
 use crate::Work;
 use falconer_core::acl::identities::Identities;
 use falconer_core::conn_id::ConnId;
-use falconer_core::prepare::{PlannedChange, Preparer, RequestContext};
+use falconer_core::prepare::{PlannedChange, Preparer, Requester};
 use falconer_core::watch::{WatchKind, WatchSearch, Watches};
 use falconer_tree::snapshot::SnapshotEncoder;
 use falconer_tree::{ApplyOptions, ApplyOutput, TreeState, path};
@@ -200,20 +200,18 @@ pub(crate) fn apply_multi() -> Work {
     })
 }
 
-/// Validates 100 `requests` in sequence, as the leader does, then clears the overlay as if they had
-/// been applied.
+/// Validates 100 `requests`, without applying them.
 fn plan(requests: impl Fn(usize) -> Request<'static> + 'static) -> Work {
     let grown = TreeFixture::new();
     let mut prepare = Preparer::default();
     let anonymous = Identities::default();
-    let mut zxid = grown.zxid;
     Box::new(move || {
         let mut bytes = 0;
         for i in 0..100 {
-            zxid = zxid.next();
-            let context = RequestContext::new(&grown.state, SESSION, &anonymous, zxid, 1);
+            let requester = Requester::new(SESSION, &anonymous, 1, false);
+            let mut plan = falconer_tree::PathPlan::NONE;
             bytes += match prepare
-                .change(&context, &requests(i))
+                .change(&requester.context(&grown.state), &requests(i), &mut plan)
                 .unwrap_or_else(|code| panic!("error {code}"))
             {
                 PlannedChange::Create { path, .. } | PlannedChange::SetData { path, .. } => {
@@ -222,7 +220,6 @@ fn plan(requests: impl Fn(usize) -> Request<'static> + 'static) -> Work {
                 _ => unreachable!("creates and sets only"),
             };
         }
-        prepare.applied(zxid);
         bytes
     })
 }

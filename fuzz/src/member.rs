@@ -6,7 +6,6 @@
 //! immediately. Peers sometimes respond correctly, so that scripts reach deep states.
 
 use falconer_core::conn_id::ConnId;
-use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::message::{ToSequencer, next_record};
 use falconer_core::sequencer::{PeerMessage, Sequencer, SequencerConfig, SequencerEffect};
 use falconer_core::shard::ShardShared;
@@ -14,6 +13,7 @@ use falconer_core::shard::{ConnectionCounts, Shard, ShardAction, ShardConfig};
 use falconer_log::EpochPromise;
 use falconer_log::snapshot::SnapshotPointer;
 use falconer_sim::faulty_peer::{self, ProtocolFacts};
+use falconer_solo::InlineTree;
 use falconer_tree::snapshot::{SnapshotEncoder, SnapshotLoader};
 use falconer_tree::{TreeState, TreeView};
 use falconer_wire::aligned::AlignedBuf;
@@ -43,7 +43,7 @@ const REMEMBERED: usize = 16;
 
 /// The server under test, with its simulated log, client and peers.
 pub struct Member {
-    state: TreeState,
+    state: InlineTree,
     shard: Shard,
     sequencer: Sequencer,
     client: Option<ConnId>,
@@ -72,11 +72,11 @@ impl Default for Member {
             is_standalone: false,
             ..ShardConfig::default()
         };
-        let mut state = TreeState::new(true);
+        let state = InlineTree::new(TreeState::new(true), 1, ME);
         let shared = ShardShared::default();
         let lease = shared.lease.clone();
         let mut member = Member {
-            shard: Shard::new(shard_config, state.publish(), shared),
+            shard: Shard::new(shard_config, state.view().clone(), shared),
             state,
             sequencer: Sequencer::new(config, ZabStartState::fresh(CLUSTER), lease, 0),
             client: None,
@@ -256,7 +256,7 @@ impl Member {
     /// Returns the tree, after checking that it passes a scrub and that a snapshot of it loads with
     /// the same digest.
     pub fn checked_tree(&mut self) -> Arc<TreeView> {
-        let view = self.state.publish();
+        let view = self.state.view().clone();
         let mut records = Vec::new();
         let mut loader = SnapshotLoader::new(true);
         assert_eq!(view.scrub(), Ok(()));
@@ -290,7 +290,7 @@ impl Member {
                 peer,
                 &frame[4..],
                 None,
-                &self.state,
+                self.state.view(),
                 self.now_ms,
                 wall_ms,
             )?;
@@ -312,7 +312,7 @@ impl Member {
         self.shard.begin_iteration(self.now_ms);
         self.shard.tick();
         let wall_ms = self.wall_ms();
-        self.sequencer.tick(&self.state, self.now_ms, wall_ms);
+        self.state.tick(&mut self.sequencer, self.now_ms, wall_ms);
         self.turn();
     }
 
@@ -338,7 +338,7 @@ impl Member {
                 digest: 1,
             });
             self.sequencer
-                .log_kept(LogPosition::default(), self.snapshot);
+                .on_log_retained(LogPosition::default(), self.snapshot);
         }
     }
 
@@ -384,9 +384,11 @@ impl Member {
             self.serve_client();
             let now_ms = self.now_ms;
             let wall_ms = self.wall_ms();
-            self.sequencer.applied(&self.state, now_ms, wall_ms);
+            self.state.report_to(&mut self.sequencer, now_ms, wall_ms);
             self.take_submits();
             self.effects();
+            self.state
+                .execute(&mut self.sequencer, self.writing.is_empty());
             while self.writing.is_empty()
                 && let Some(batch) = self.sequencer.next_batch()
             {
@@ -418,7 +420,7 @@ impl Member {
             }
             let wall_ms = self.wall_ms();
             self.sequencer
-                .on_shard_message(0, up, &self.state, self.now_ms, wall_ms);
+                .on_shard_message(0, &up, self.state.view(), self.now_ms, wall_ms);
             rest = behind;
         }
     }
@@ -447,12 +449,7 @@ impl Member {
         match effect {
             SequencerEffect::Publish(batch) => {
                 self.published = batch.position();
-                self.shard.apply(&Arc::new(CommittedBatch::new(
-                    &mut self.state,
-                    batch,
-                    1,
-                    ME,
-                )));
+                self.shard.apply(&Arc::new(self.state.commit(batch)));
             }
             SequencerEffect::ToShard { message, .. } => self.shard.on_sequencer_message(message),
             SequencerEffect::Members(_) => {}

@@ -356,9 +356,15 @@ impl<T> SessionMachine<T> {
     }
 
     /// Handles the end of the input, which is an error unless the session was closed first.
-    pub fn on_end_of_input(&self) -> Result<(), SessionError> {
+    pub fn on_end_of_input(&mut self) -> Result<(), SessionError> {
         match self.phase {
             SessionPhase::Closed => Ok(()),
+            // ClickHouse Keeper closes the socket instead of responding to closeSession.
+            SessionPhase::Closing if self.in_flight.len() == 1 => {
+                self.in_flight.clear();
+                self.phase = SessionPhase::Closed;
+                Ok(())
+            }
             SessionPhase::Handshake => Err(SessionError::Refused),
             // That is how ZooKeeper rejects a login.
             SessionPhase::Sasl { .. } => Err(SessionError::SaslClosed),

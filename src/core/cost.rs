@@ -195,6 +195,7 @@ pub(crate) fn held_reply_bytes(
 }
 
 /// Like `nodes_of_steps`, for a request of this session.
+#[inline]
 pub fn nodes_asked(state: &TreeView, session: i64, request: &Request<'_>) -> u64 {
     match request {
         Request::CloseSession => weight_owned(state, session),
@@ -236,8 +237,12 @@ pub(crate) fn nodes_of_steps(state: &TreeView, batch: &Batch) -> u64 {
         ArchivedOp::CloseSession => weight_owned(state, txn.session.to_native()),
         _ => 0,
     };
-    // Copying and hashing a MiB of a large node takes as long as changing a thousand nodes.
-    batch.txns().map(of_txn).sum::<u64>() + (batch.bytes().len() >> 20) as u64 * 1000
+    batch.txns().map(of_txn).sum::<u64>() + nodes_of_bytes(batch.bytes().len())
+}
+
+/// Copying and hashing a MiB of a large node takes as long as changing a thousand nodes.
+pub(crate) fn nodes_of_bytes(bytes: usize) -> u64 {
+    (bytes >> 20) as u64 * 1000
 }
 
 /// Returns the total [`path::weight`] of the session's ephemeral nodes.

@@ -3,18 +3,19 @@
 //! simulator drive the same code.
 //!
 //! ```text
-//! client -> shard -- request --> sequencer: prepare -> batch -> zab -> log
-//!             ^                                                         |
-//!             +------ committed batch, applied to the tree <-- pipeline +
+//! client -> shard -- request --> sequencer -> executor: prepare, tree -> batch -> zab -> log
+//!             ^                                                                           |
+//!             +------ committed batch, with its view of the tree <------------- pipeline -+
 //! ```
 //!
-//! To follow a write, read [`shard`], [`handoff`], [`sequencer`], [`prepare`], [`falconer_zab`],
-//! [`falconer_log`], [`pipeline`] and [`falconer_tree`]. Modules do not import each other in
-//! cycles; `tests/tidy.rs` checks that.
+//! To follow a write, read [`shard`], [`handoff`], [`sequencer`], [`executor`], [`prepare`],
+//! [`falconer_tree`], [`falconer_zab`], [`falconer_log`] and [`pipeline`]. Modules do not import each
+//! other in cycles; `tests/tidy.rs` checks that.
 
 pub mod acl;
 pub mod conn_id;
 pub mod cost;
+pub mod executor;
 mod expiry_log;
 pub mod feed;
 pub mod handoff;

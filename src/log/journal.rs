@@ -28,6 +28,7 @@ use super::superblock::{AckWatermark, EpochPromise, Superblock};
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::deadline::earliest;
 use falconer_wire::limits::BLOCK_BYTES;
+use falconer_wire::positions::DurablePosition;
 use falconer_wire::zxid::Zxid;
 use std::sync::Arc;
 
@@ -123,8 +124,8 @@ impl Journal {
     }
 
     /// Returns the position of the last batch on stable storage.
-    pub fn durable(&self) -> LogPosition {
-        self.durable
+    pub fn durable(&self) -> DurablePosition {
+        DurablePosition(self.durable)
     }
 
     /// Returns the position of the last batch passed to [`Journal::append`].

@@ -13,6 +13,7 @@ use super::scan::{
 use super::segment::{SegmentHeader, file_name};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, BatchError, BatchHeader, LogPosition};
+use falconer_wire::positions::DurablePosition;
 use std::sync::Arc;
 
 /// The log's segments in order, and its durable position. Cheap to clone and send to another
@@ -26,8 +27,8 @@ pub struct LogReaderMap {
 
 impl LogReaderMap {
     /// Returns the last position that [`read`] can reach with this map.
-    pub fn durable(&self) -> LogPosition {
-        self.durable
+    pub fn durable(&self) -> DurablePosition {
+        DurablePosition(self.durable)
     }
 }
 

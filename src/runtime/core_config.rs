@@ -3,7 +3,6 @@
 use crate::control::ServerShared;
 use crate::data_dir::FileDisk;
 use crate::os::sys;
-use crate::os::sys::server_hash_seed;
 use crate::resources::ResourcePlan;
 use falconer_admin::fourletter;
 use falconer_config::{EnsembleConfig, Settings};
@@ -150,7 +149,6 @@ pub(crate) fn sequencer_config(
             extended_types_enabled: config.features.extended_types,
             enforce_quota: config.features.enforce_quota,
             lists_members: config.ensemble.is_some(),
-            hash_key: server_hash_seed(),
             rules: config.keeper_profile().rules,
         },
         zookeeper_passwords: config.session.zookeeper_passwords,
@@ -202,7 +200,6 @@ pub(crate) fn shard_config(
     boot: u32,
     core: usize,
     server: &ServerShared,
-    has_apply_stage: bool,
 ) -> ShardConfig {
     let mut hash_key = [0; 16];
     getrandom::fill(&mut hash_key).expect("cannot get random bytes from the kernel");
@@ -248,8 +245,6 @@ pub(crate) fn shard_config(
         keeper: config.keeper_profile(),
         restore_enabled: config.admin.restore_enabled,
         watch_replay: config.watch.replay,
-        // With a core for the apply stage, the sequencer is the limit.
-        write_lookups: has_apply_stage,
     }
 }
 

@@ -297,7 +297,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     let Ok(view) = first_view.recv() else {
         return Ok(None);
     };
-    let shard_config = shard_config(&config, boot, core, &server, has_apply_stage);
+    let shard_config = shard_config(&config, boot, core, &server);
     let shared = ShardShared {
         budgets: server.budgets.clone(),
         feed: server.feed.clone(),

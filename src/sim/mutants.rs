@@ -49,10 +49,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
         "SkipsRefusedWrite",
         "treats a log write that ran out of space as complete",
     ),
-    (
-        "QuotaIgnoresProposals",
-        "checks a quota against the applied usage alone",
-    ),
+    ("IgnoresHardQuota", "a write may exceed a hard quota"),
     (
         "ReadOnlyGoesBack",
         "a server without a leader serves a client that has seen a newer state",
@@ -125,20 +122,52 @@ pub const MUTANTS: &[(&str, &str)] = &[
         "proposes before its tree has caught up",
     ),
     (
-        "PreparesAgainstStateAlone",
-        "validates against the applied tree and ignores proposed changes",
+        "PublishesBeforeCommit",
+        "a leader shows a batch to its shards as soon as it has executed it",
     ),
     (
-        "ForgetsUnappliedCommits",
-        "validation ignores committed changes that the apply stage has not applied yet",
+        "RevertKeepsNewNode",
+        "a deposed leader keeps a node whose create was not committed",
     ),
     (
-        "TrustsStaleLookups",
-        "validation uses a shard's lookup of a node that has changed since",
+        "RevertKeepsAcl",
+        "a deposed leader keeps an ACL that was not committed",
     ),
     (
-        "LookupsSurviveBulkRemoval",
-        "validation uses a shard's lookup from before a session close, recursive delete or restore",
+        "RevertKeepsModificationTime",
+        "a deposed leader keeps the mtime, and so the TTL, of an uncommitted set",
+    ),
+    (
+        "RevertKeepsParentStat",
+        "a deposed leader keeps the cversion and pzxid of an uncommitted child",
+    ),
+    (
+        "RevertMissesShortLivedChild",
+        "a deposed leader overlooks a child that it has created and deleted again",
+    ),
+    (
+        "RevertKeepsChildSets",
+        "a deposed leader keeps an uncommitted set in Keeper's cversion",
+    ),
+    (
+        "RevertKeepsQuotaUsage",
+        "a deposed leader keeps the quota usage of uncommitted writes",
+    ),
+    (
+        "RevertKeepsMembership",
+        "a deposed leader keeps an uncommitted membership in its tree",
+    ),
+    (
+        "RevertKeepsNewSession",
+        "a deposed leader keeps a session that was not committed",
+    ),
+    (
+        "RevertKeepsSessionMoved",
+        "a deposed leader keeps the uncommitted move of a session",
+    ),
+    (
+        "RevertKeepsSessionClosed",
+        "a deposed leader keeps the uncommitted close of a session",
     ),
     (
         "TakesCommitForDivergedLog",

@@ -466,7 +466,9 @@ impl RunPlan {
         let is_plain = plan.focus == WorkloadFocus::Everything
             && plan.consumers == 0
             && !plan.has_sustained_slowness();
-        plan.quota = is_plain && SimRng::new(seed ^ 0x9074).chance(12);
+        let reverts = plan.story == Some(Story::UncommittedWrites);
+        let quota_percent = if reverts { 40 } else { 12 };
+        plan.quota = is_plain && SimRng::new(seed ^ 0x9074).chance(quota_percent);
         // The visitor compares with the commits, which do not include the state that `recover`
         // writes.
         let is_replicated = plan.voters > 1 && plan.story != Some(Story::LostMajority);

@@ -27,6 +27,7 @@ pub enum Story {
     LostMajority,
     FlippedBits,
     LongOutage,
+    UncommittedWrites,
 }
 
 impl Story {
@@ -49,6 +50,7 @@ impl Story {
         Story::LostMajority,
         Story::FlippedBits,
         Story::LongOutage,
+        Story::UncommittedWrites,
     ];
 
     /// Picks a scenario, or `None` for independent random faults.
@@ -97,12 +99,16 @@ impl Story {
         let slow = SimRng::new(seed ^ 0x5107)
             .chance(4)
             .then_some(LastingSlowness);
+        let reverts = SimRng::new(seed ^ 0x2e7e)
+            .chance(7)
+            .then_some(UncommittedWrites);
         operator
             .chance(12)
             .then(|| *operator.pick(&procedures))
             .or(slow)
             .or(flips)
             .or(SimRng::new(seed ^ 0x1ea5).chance(6).then_some(LongOutage))
+            .or(reverts)
             .or(scenario)
             .or(operator.chance(6).then_some(LostMajority))
     }
@@ -139,6 +145,7 @@ impl Story {
             Story::LostMajority => lost_majority(plan, rng),
             Story::FlippedBits => flipped_bits(plan, rng),
             Story::LongOutage => crate::outage::long_outage(plan, rng),
+            Story::UncommittedWrites => uncommitted_writes(plan, rng),
         }
     }
 }
@@ -192,6 +199,26 @@ fn ping_pong(plan: &mut RunPlan, rng: &mut SimRng) {
             },
         );
         at_ms += rng.below(400) as u64 + 50;
+    }
+}
+
+/// One leader after the other executes writes that it cannot send, and must revert them. Its clients
+/// and followers keep sending requests meanwhile.
+fn uncommitted_writes(plan: &mut RunPlan, rng: &mut SimRng) {
+    plan.voters = 3;
+    plan.clients = 5 + rng.below(4);
+    plan.election_timeout_ms = 60;
+    plan.keeper_mode |= rng.chance(30);
+    plan.duration_ms = 3000 + rng.below(2000) as u64;
+
+    let mut at_ms = 400;
+    while at_ms < plan.duration_ms {
+        let for_ms = about(rng, plan.election_timeout_ms, 150);
+        plan.schedule_fault(at_ms, Fault::Mute { server: 0, for_ms });
+        // Its client then resumes a session, or opens another.
+        let client = rng.below(plan.clients);
+        plan.schedule_fault(at_ms - rng.below(10) as u64, Fault::Client { client });
+        at_ms += for_ms + about(rng, plan.election_timeout_ms, 100);
     }
 }
 

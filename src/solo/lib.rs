@@ -32,6 +32,7 @@ use falconer_wire::request::Request;
 use falconer_zab::ZabStartState;
 use falconer_zab::positions::Positions;
 use falconer_zookeeper::learners::{ZkLearners, ZkLearnersConfig};
+pub use inline_tree::InlineTree;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
@@ -104,12 +105,12 @@ fn run_without_disk(task: BackgroundTask) -> TaskResult {
     match task {
         BackgroundTask::Job(_) => TaskResult::Job(Ok(())),
         BackgroundTask::Snapshot(cut) => TaskResult::SnapshotWritten(Ok(SnapshotPointer {
-            position: cut.position,
+            position: cut.position.0,
             bytes: 0,
             digest: 0,
         })),
-        BackgroundTask::Check(check) => check.run(),
-        BackgroundTask::Apply(step) => TaskResult::Applied(step.apply()),
+        // A standalone server without a core for the stage sends it only single jobs.
+        BackgroundTask::Stage(task) => TaskResult::Staged(task.run(&mut None)),
         BackgroundTask::Replace(replacement) => TaskResult::Replaced(replacement.make()),
         _ => unreachable!("a standalone server has no peers"),
     }
@@ -117,14 +118,11 @@ fn run_without_disk(task: BackgroundTask) -> TaskResult {
 
 impl SoloServer {
     pub fn start(config: SoloConfig) -> SoloServer {
-        SoloServer::start_with(config, |_, _| ())
+        SoloServer::start_with(config, |_| ())
     }
 
     /// Starts a server, after `adjust` has changed what each shard starts with.
-    fn start_with(
-        config: SoloConfig,
-        adjust: impl Fn(&mut ShardConfig, &mut ShardShared),
-    ) -> SoloServer {
+    fn start_with(config: SoloConfig, adjust: impl Fn(&mut ShardShared)) -> SoloServer {
         let SoloConfig {
             cluster,
             shard: shard_config,
@@ -176,7 +174,7 @@ impl SoloServer {
         let pipeline = Pipeline::new(parts, 0);
 
         let shard = |k| {
-            let mut config = ShardConfig {
+            let config = ShardConfig {
                 shard: k as u16,
                 ..shard_config.clone()
             };
@@ -185,7 +183,7 @@ impl SoloServer {
                 feed: feed.clone(),
                 lease: lease.clone(),
             };
-            adjust(&mut config, &mut shared);
+            adjust(&mut shared);
             Shard::new(config, view.clone(), shared)
         };
         let shards = (0..cores).map(shard).collect();
@@ -532,5 +530,6 @@ impl SoloServer {
     }
 }
 
+mod inline_tree;
 #[cfg(test)]
 mod tests;

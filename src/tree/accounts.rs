@@ -4,17 +4,19 @@
 //! The callers check the change, and maintain the parent's children and the usage of quotas.
 
 use super::block::{NONE, NodeHeader};
+use super::change::AclEntries;
 use super::children::ChildStat;
 use super::digest::{PendingStats, StatItem};
 use super::heap::HeapHandle;
 use super::nodes::{NodeLocation, ROOT};
 use super::owner::{NodeOwner, is_session};
 use super::path::{self, HashedPath};
+use super::plan::ChangePath;
 use super::reap::ReapKey;
-use super::session::OwnedEphemeral;
+use super::session::{OwnedEphemeral, SessionRecord};
 use super::totals::SubtreeTotals;
 use super::undo::{ChangeRecord, RemovedNumber};
-use super::{ChangePath, NodeRef, TreeState, digest};
+use super::{AclId, TreeState, digest};
 
 /// What the caller of [`TreeState::remove_node`] must still take out, which is faster for many
 /// nodes at once.
@@ -27,8 +29,8 @@ pub(super) struct RemovedNode {
 }
 
 impl TreeState {
-    /// Adds a node that does not exist. The caller has added a reference to its ACL, and its session
-    /// exists. If it has a number, it gets that record back.
+    /// Adds a node that does not exist, and has no number yet. The caller has added a reference to
+    /// its ACL, and its session exists.
     #[inline(always)]
     pub(super) fn add_node(
         &mut self,
@@ -36,34 +38,51 @@ impl TreeState {
         fields: &NodeHeader,
         data: Option<&[u8]>,
     ) -> NodeLocation {
-        let path = target.node.path;
-        let levels = path::levels(path);
-        let totals = SubtreeTotals::of_node_at(path, levels, data.map_or(0, <[u8]>::len));
         let (heap, root) = self.parts();
         let location = root
             .nodes
             .create(heap, target.key, fields, target.name(), data);
-        root.data_bytes += path.len() as u64 + totals.data_bytes;
+        self.count_node(location, target.node, fields, data.map_or(0, <[u8]>::len));
+        self.digest_data(location, target.node, data);
+        location
+    }
+
+    /// Accounts for a node that has just been indexed, apart from the digest of its data.
+    #[inline(always)]
+    pub(super) fn count_node(
+        &mut self,
+        location: NodeLocation,
+        hashed: HashedPath<'_>,
+        fields: &NodeHeader,
+        data_bytes: usize,
+    ) {
+        let path = hashed.path;
+        let levels = path::levels(path);
+        let totals = SubtreeTotals::of_node_at(path, levels, data_bytes);
+        self.view.root.data_bytes += path.len() as u64 + totals.data_bytes;
         self.add_to_totals(fields.parent, totals, levels);
 
         let children = match fields.number {
             NONE => ChildStat::none(fields.czxid),
             number => self.record(number).children.stat(),
         };
-        self.add_stat(location.handle, children, target.node.hash);
-        self.digest_data(location, target.node, data);
+        // A node with an owner has just got its number.
+        let number = match fields.owner {
+            0 => fields.number,
+            _ => self.node(location.handle).node().number(),
+        };
+        self.add_stat(&NodeHeader { number, ..*fields }, children, hashed.hash);
 
         if is_session(fields.owner) {
-            let number = self.node(location.handle).node().number();
             let (heap, root) = self.parts();
             root.ephemeral_count += 1;
             root.sessions.own(heap, fields.owner, number, totals.weight);
         }
         self.view.quotas.node_created(path);
-        location
     }
 
-    /// Replaces the header and the data of a node. Returns the growth of the data in bytes.
+    /// Replaces the header and the data of a node. Returns the growth of the data in bytes, and what
+    /// its children add to its Stat.
     #[inline(always)]
     pub(super) fn update_node(
         &mut self,
@@ -71,13 +90,13 @@ impl TreeState {
         path: HashedPath<'_>,
         fields: &NodeHeader,
         data: Option<&[u8]>,
-    ) -> i64 {
-        self.before_stat_change(location.handle, path);
+    ) -> (i64, ChildStat) {
+        let children = self.before_stat_change(location.handle, path);
         self.undigest_data(*location, path);
         let growth = self.replace_data(location, path.path, fields, data);
         self.digest_data(*location, path, data);
-        self.after_stat_change(location.handle, path);
-        growth
+        self.add_stat(fields, children, path.hash);
+        (growth, children)
     }
 
     /// Removes a node whose descendants have been removed. `children` is from its record.
@@ -90,7 +109,8 @@ impl TreeState {
     ) -> RemovedNode {
         let node = self.node(location.handle);
         let acl = node.acl_id();
-        let number = node.node().number();
+        let fields = node.node().fields();
+        let number = fields.number;
         let levels = path::levels(path.path);
         let totals = SubtreeTotals::of_node_at(path.path, levels, node.data_bytes());
         let owned = is_session(node.owner()).then(|| OwnedEphemeral {
@@ -104,7 +124,7 @@ impl TreeState {
             self.close_parent(number);
             self.forget_child_sets(number);
         }
-        self.remove_stat(location.handle, children, path.hash);
+        self.remove_stat(&fields, children, path.hash);
         self.undigest_data(location, path);
 
         let (heap, root) = self.parts();
@@ -139,34 +159,37 @@ impl TreeState {
         self.digest_with(|all| all.wrapping_add(sum));
     }
 
-    /// Removes the node's stat from the digest and the reap index. Call before changing the stat.
-    #[inline]
-    pub(super) fn before_stat_change(&mut self, node: HeapHandle, path: HashedPath<'_>) {
-        self.close_parent(self.node(node).node().number());
-        self.remove_stat(node, self.node(node).child_stat(), path.hash);
-    }
-
-    /// Reverses [`TreeState::before_stat_change`] after the stat has changed.
-    #[inline]
-    pub(super) fn after_stat_change(&mut self, node: HeapHandle, path: HashedPath<'_>) {
-        self.add_stat(node, self.node(node).child_stat(), path.hash);
+    /// Removes the node's stat from the digest and the reap index. Call before changing its header,
+    /// and pass the result to [`TreeState::add_stat`] afterwards.
+    #[inline(always)]
+    pub(super) fn before_stat_change(
+        &mut self,
+        node: HeapHandle,
+        path: HashedPath<'_>,
+    ) -> ChildStat {
+        let fields = self.node(node).node().fields();
+        let mut children = ChildStat::none(fields.czxid);
+        if fields.number != NONE {
+            self.close_parent(fields.number);
+            children = self.record(fields.number).children.stat();
+        }
+        self.remove_stat(&fields, children, path.hash);
+        children
     }
 
     #[inline(always)]
-    pub(super) fn remove_stat(&mut self, node: HeapHandle, children: ChildStat, path_hash: u64) {
-        if let Some((number, due)) =
-            self.queue_stat(node, children, path_hash, |pending| &mut pending.removed)
-        {
-            self.reap.remove(number, due);
+    pub(super) fn remove_stat(&mut self, node: &NodeHeader, children: ChildStat, path_hash: u64) {
+        self.queue_stat(node, children, path_hash, |pending| &mut pending.removed);
+        if let Some(due) = due(node, children) {
+            self.reap.remove(node.number, due);
         }
     }
 
     #[inline(always)]
-    pub(super) fn add_stat(&mut self, node: HeapHandle, children: ChildStat, path_hash: u64) {
-        if let Some((number, due)) =
-            self.queue_stat(node, children, path_hash, |pending| &mut pending.added)
-        {
-            self.reap.insert(number, due);
+    pub(super) fn add_stat(&mut self, node: &NodeHeader, children: ChildStat, path_hash: u64) {
+        self.queue_stat(node, children, path_hash, |pending| &mut pending.added);
+        if let Some(due) = due(node, children) {
+            self.reap.insert(node.number, due);
         }
     }
 
@@ -187,6 +210,14 @@ impl TreeState {
             data.map_or(0, <[u8]>::len) as i64 - self.node(location.handle).data_bytes() as i64;
         let (heap, root) = self.parts();
         root.nodes.rewrite(heap, location, fields, Some(data));
+        self.count_growth(path, fields, growth);
+        growth
+    }
+
+    /// Adds the growth of a node's data to all sums of data sizes.
+    #[inline]
+    pub(super) fn count_growth(&mut self, path: &str, fields: &NodeHeader, growth: i64) {
+        let root = &mut self.view.root;
         root.data_bytes = root.data_bytes.wrapping_add_signed(growth);
         if growth != 0 && fields.number != ROOT {
             self.add_to_totals(
@@ -198,27 +229,24 @@ impl TreeState {
                 path::levels(path),
             );
         }
-        growth
     }
 
-    /// Adds the node's stat to one `list` of pending items, unless the digest is disabled. Returns
-    /// the node's entry in the reap index.
+    /// Adds the node's stat to one `list` of pending items, unless the digest is disabled.
     #[inline(always)]
     fn queue_stat(
         &mut self,
-        node: HeapHandle,
+        node: &NodeHeader,
         children: ChildStat,
         path_hash: u64,
         list: impl FnOnce(&mut PendingStats) -> &mut Vec<StatItem>,
-    ) -> Option<(u32, ReapKey)> {
+    ) {
         if self.pending_stats.is_full() {
             self.digest_pending_stats();
         }
-        let node = self.view.node(node);
         if self.view.digest().is_some() {
-            list(&mut self.pending_stats).push(node.unhashed_stat(path_hash, children));
+            let acl = self.view.acls.hash(AclId(node.acl));
+            list(&mut self.pending_stats).push(StatItem::new(path_hash, node, children, acl));
         }
-        due(&node, children)
     }
 
     #[inline]
@@ -237,11 +265,22 @@ impl TreeState {
     ) {
         if self.digest().is_some() {
             let item = digest::data_item(path, data);
-            if data.is_some_and(|data| data.len() >= digest::LONG_DATA_BYTES) {
-                self.long_data.insert((location.key, path.hash), item);
-            }
-            self.digest_with(|all| all.wrapping_add(item));
+            self.add_data_item(location, path, data.map_or(0, <[u8]>::len), item);
         }
+    }
+
+    #[inline]
+    pub(super) fn add_data_item(
+        &mut self,
+        location: NodeLocation,
+        path: HashedPath<'_>,
+        data_bytes: usize,
+        item: u128,
+    ) {
+        if data_bytes >= digest::LONG_DATA_BYTES {
+            self.long_data.insert((location.key, path.hash), item);
+        }
+        self.digest_with(|all| all.wrapping_add(item));
     }
 
     /// Removes the node's data from the digest. Call before replacing or deleting the data.
@@ -256,22 +295,55 @@ impl TreeState {
                 None
             };
             let item = known.unwrap_or_else(|| node.data_item(path));
+            if is_long {
+                self.undo.keep_long_item(location.handle, item);
+            }
             self.digest_with(|all| all.wrapping_sub(item));
         }
+    }
+
+    /// Returns the id of an ACL, and adds a reference to it.
+    #[inline]
+    pub(super) fn intern(&mut self, acl: AclEntries<'_>) -> AclId {
+        let lists = &mut self.view.acls;
+        match acl {
+            AclEntries::Open => self.acls.add_ref(AclId::OPEN),
+            AclEntries::Archived(list) => {
+                let entries = list
+                    .iter()
+                    .map(|acl| (acl.perms.to_native() as i32, &*acl.scheme, &*acl.id));
+                self.acls.intern(lists, entries)
+            }
+            AclEntries::Owned(list) => self.acls.intern(lists, list.iter().map(super::acl::entry)),
+        }
+    }
+
+    /// Adds or replaces a session.
+    pub(super) fn put_session(&mut self, id: i64, session: &SessionRecord) {
+        let before = self
+            .session(id)
+            .map_or(0, |before| digest::session_item(id, &before));
+        let after = digest::session_item(id, session);
+        self.digest_with(|all| all.wrapping_sub(before).wrapping_add(after));
+        let (heap, root) = self.parts();
+        root.sessions.put(heap, id, session);
+    }
+
+    /// Removes a session whose nodes have been removed.
+    pub(super) fn remove_session(&mut self, id: i64, mut session: SessionRecord) {
+        self.digest_with(|all| all.wrapping_sub(digest::session_item(id, &session)));
+        let (heap, root) = self.parts();
+        root.sessions.remove(heap, id);
+        session.nodes.clear(heap);
     }
 }
 
 /// Returns the node's entry in the reap index. A node with children has none.
 #[inline]
-fn due(node: &NodeRef<'_>, children: ChildStat) -> Option<(u32, ReapKey)> {
-    if children.count > 0 || node.owner() == 0 {
+fn due(node: &NodeHeader, children: ChildStat) -> Option<ReapKey> {
+    if children.count > 0 || node.owner == 0 {
         return None;
     }
-    let due = ReapKey::of(
-        NodeOwner::of(node.owner()),
-        children.creates,
-        node.ctime_ms(),
-        node.mtime_ms(),
-    )?;
-    Some((node.node().number(), due))
+    let owner = NodeOwner::of(node.owner);
+    ReapKey::of(owner, children.creates, node.ctime_ms, node.mtime_ms)
 }

@@ -55,6 +55,8 @@ pub(super) struct AclLists {
     parts: Arc<Vec<Option<Arc<AclPart>>>>,
     /// Above every id that has been used.
     ids_end: u32,
+    /// The content hash of the open ACL, which most writes need.
+    open_hash: u64,
 }
 
 impl AclLists {
@@ -101,7 +103,11 @@ impl AclLists {
     }
 
     /// Returns a hash of the ACL's content that is the same in every `TreeState`.
+    #[inline]
     pub(super) fn hash(&self, id: AclId) -> u64 {
+        if id == AclId::OPEN {
+            return self.open_hash;
+        }
         self.listed(id.0).hash
     }
 
@@ -177,7 +183,7 @@ fn world(perms: i32) -> Acl {
     }
 }
 
-fn entry(acl: &Acl) -> AclEntryRef<'_> {
+pub(super) fn entry(acl: &Acl) -> AclEntryRef<'_> {
     (acl.perms, &acl.scheme, &acl.id)
 }
 
@@ -226,6 +232,7 @@ impl AclTable {
         };
         let open = table.intern(lists, [(PERMS_ALL, "world", "anyone")].into_iter());
         assert_eq!(open, AclId::OPEN);
+        lists.open_hash = lists.listed(open.0).hash;
         table
     }
 

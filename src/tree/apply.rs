@@ -1,123 +1,45 @@
 //! Applies transactions, the only way in which the state changes.
 //!
-//! Prepare has made all decisions and permission checks. Apply executes them and collects results
-//! and change notifications on request.
+//! The leader's validation has made all decisions and permission checks. Applying carries them out,
+//! and collects results and change notifications on request.
 //!
 //! A transaction that is inconsistent with the state, such as an update of a missing node, is
-//! skipped whole, also on log replay: a multi is [undone](super::undo). If the leader is faulty, every server skips it in the same
-//! way. If only this server does, its digest differs and `integrity` replaces it.
+//! skipped whole, also on log replay: a multi is [undone](super::undo). If the leader is faulty,
+//! every server skips it in the same way. If only this server does, its digest differs and
+//! `integrity` replaces it.
 
-use super::block::NodeHeader;
+use super::block::{NONE, NodeHeader};
+use super::change::{
+    AclEntries, ApplyOptions, ApplyOutput, ChangeKind, ChangedPath, NewNode, NodeChange, OpResult,
+    TreeChange,
+};
 use super::children::ChildChange;
 use super::heap::Heap;
 use super::nodes::{NodeLocation, makes_parent_busy};
 use super::owner::is_session;
+use super::plan::{ChangePath, PathPlan};
 use super::preconditions::{
     ApplyResult, EXISTS, MISSING, NO_SESSION, check_new_version, check_parent,
 };
+use super::prefetch::PathPlans;
 use super::records::Record;
 use super::removal::Removal;
-use super::session::{SessionRecord, native};
+use super::session::SessionRecord;
 use super::undo::ChangeRecord;
 use super::view::{MEMBERSHIP_VERSION, TreeRoot};
-use super::{AclId, ChangePath, TreeState, TreeView, digest, path};
+use super::{AclId, TreeState, TreeView, path};
 use falconer_wire::code::Code;
-use falconer_wire::record::{Stat, event};
-use falconer_wire::txn::{ArchivedAclRef, ArchivedChange, ArchivedOp, ArchivedTxn};
+use falconer_wire::record::Stat;
+use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
 use falconer_wire::zxid::Zxid;
-use rkyv::option::ArchivedOption;
-use rkyv::vec::ArchivedVec;
-use std::borrow::Cow;
 
 /// Bytes of unreferenced ACLs freed before each transaction.
 const ACL_BYTES_PER_TXN: usize = 4 << 10;
 
-/// Selects the outputs that [`TreeState::apply`] collects.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct ApplyOptions {
-    /// Fill [`ApplyOutput::results`], because a shard may have to respond.
-    pub results: bool,
-    /// Fill [`ApplyOutput::changes`], because there are watches.
-    pub paths: bool,
-}
-
-/// The effects of one transaction, in order.
-#[derive(Default)]
-pub struct ApplyOutput<'t> {
-    /// One result per change, or per code of a rejected multi. Empty for session and epoch
-    /// transactions.
-    pub results: Vec<OpResult>,
-    pub changes: Vec<NodeChange<'t>>,
-    /// True if the transaction was skipped as inconsistent.
-    pub has_skipped: bool,
-}
-
-impl ApplyOutput<'_> {
-    pub fn with_capacity(changes: usize) -> Self {
-        ApplyOutput {
-            results: Vec::with_capacity(changes),
-            changes: Vec::with_capacity(changes),
-            has_skipped: false,
-        }
-    }
-}
-
-/// The result of one change, as of immediately after it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum OpResult {
-    /// The node was created at the transaction's path. `stat` is present if the transaction
-    /// requests it.
-    Created {
-        stat: Option<Stat>,
-    },
-    Deleted,
-    DataSet {
-        stat: Stat,
-    },
-    AclSet {
-        stat: Stat,
-    },
-    /// Nothing changed: a successful check, or a tolerant create or delete that had nothing to do.
-    Checked,
-    /// The request was rejected with this ZooKeeper code.
-    Error(Code),
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ChangeKind {
-    Created,
-    Deleted,
-    DataChanged,
-}
-
-impl ChangeKind {
-    /// Returns the type of the watch event for the changed node.
-    pub fn event(self) -> i32 {
-        match self {
-            ChangeKind::Created => event::NODE_CREATED,
-            ChangeKind::Deleted => event::NODE_DELETED,
-            ChangeKind::DataChanged => event::NODE_DATA_CHANGED,
-        }
-    }
-}
-
-/// A change that may fire watches. Its ACL ids stay valid until the next transaction.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct NodeChange<'t> {
-    pub kind: ChangeKind,
-    pub path: Cow<'t, str>,
-    /// ACL of the node, even if it was deleted.
-    pub acl: AclId,
-    /// ACL of the parent. For the root, its own ACL.
-    pub parent_acl: AclId,
-}
-
-type ArchivedAclOption<'t> = ArchivedOption<ArchivedVec<ArchivedAclRef<'t>>>;
-
 /// Context for applying one transaction.
-pub(super) struct TxnApplier<'s, 'o, 't> {
+pub(super) struct TxnApplier<'s, 'o> {
     pub state: &'s mut TreeState,
-    pub out: &'o mut ApplyOutput<'t>,
+    pub out: &'o mut ApplyOutput,
     pub want: ApplyOptions,
     pub zxid: Zxid,
     time_ms: i64,
@@ -129,45 +51,77 @@ impl TreeState {
     pub fn apply<'t>(
         &mut self,
         txn: &'t ArchivedTxn<'t>,
-        applied: &mut ApplyOutput<'t>,
+        applied: &mut ApplyOutput,
         want: ApplyOptions,
     ) {
-        self.apply_unsettled(txn, &mut [], applied, want);
+        self.apply_unsettled(txn, &[], applied, want);
         self.settle();
     }
 
     /// Like [`TreeState::apply`], for the transactions of a batch. The caller must then publish or
-    /// [settle](TreeState::settle) the state. `paths` are those of the transaction's changes, or
-    /// empty if they are not prepared.
+    /// [settle](TreeState::settle) the state. `plans` are those of the transaction's changes, or
+    /// empty if they are not planned.
+    #[inline]
     pub fn apply_unsettled<'t>(
         &mut self,
         txn: &'t ArchivedTxn<'t>,
-        paths: &mut [ChangePath<'t>],
-        applied: &mut ApplyOutput<'t>,
+        plans: &[PathPlan],
+        applied: &mut ApplyOutput,
         want: ApplyOptions,
     ) {
-        let zxid = txn.zxid.to_native();
+        let (zxid, time_ms) = (txn.zxid.to_native(), txn.time_ms.to_native());
+        if let ([change], [plan]) = (txn.changes(), plans) {
+            return self.apply_change((zxid, time_ms), TreeChange::of(change), plan, applied, want);
+        }
+
+        let mut step = self.begin_txn(zxid, time_ms, applied, want);
+        if let Err(why) = step.txn(txn, plans) {
+            step.skip(why);
+        }
+        step.finish();
+    }
+
+    /// Like [`TreeState::apply_unsettled`], for a transaction that has only this change.
+    #[inline]
+    pub fn apply_change(
+        &mut self,
+        (zxid, time_ms): (Zxid, i64),
+        change: TreeChange<'_>,
+        plan: &PathPlan,
+        applied: &mut ApplyOutput,
+        want: ApplyOptions,
+    ) {
+        let mut step = self.begin_txn(zxid, time_ms, applied, want);
+        // A single change checks its own preconditions before it has any effect.
+        if let Err(why) = step.change(change, plan, 0) {
+            step.skip(why);
+        }
+        step.finish();
+    }
+
+    #[inline]
+    pub(super) fn begin_txn<'s, 'o>(
+        &'s mut self,
+        zxid: Zxid,
+        time_ms: i64,
+        out: &'o mut ApplyOutput,
+        want: ApplyOptions,
+    ) -> TxnApplier<'s, 'o> {
         assert!(
             zxid > self.applied(),
             "transaction {zxid} does not follow the last applied zxid {}",
             self.applied()
         );
-        applied.results.clear();
-        applied.changes.clear();
-        applied.has_skipped = false;
+        out.clear();
         self.acls
             .free_unused(&mut self.view.acls, ACL_BYTES_PER_TXN);
-        let mut step = TxnApplier {
+        TxnApplier {
             state: self,
-            out: applied,
+            out,
             want,
             zxid,
-            time_ms: txn.time_ms.to_native(),
-        };
-        if let Err(why) = step.txn(txn, paths) {
-            step.skip(why);
+            time_ms,
         }
-        self.view.root.applied = zxid;
     }
 
     /// Adopts a state from another history as the state after `zxid`. Closes all its sessions, and
@@ -193,7 +147,7 @@ impl TreeState {
             .expect("the config node cannot be deleted");
         step.set_data(
             &ChangePath::of_node(step.state, path::CONFIG),
-            Cow::Borrowed(path::CONFIG),
+            ChangedPath::Unnamed(path::CONFIG.into()),
             list.data(),
             list.version(),
         )
@@ -218,24 +172,29 @@ impl TreeState {
     }
 }
 
-impl<'t> TxnApplier<'_, '_, 't> {
-    fn txn(&mut self, txn: &'t ArchivedTxn<'t>, paths: &[ChangePath<'t>]) -> ApplyResult<()> {
+impl TxnApplier<'_, '_> {
+    #[inline]
+    pub(super) fn finish(self) {
+        self.state.view.root.applied = self.zxid;
+    }
+
+    fn txn<'t>(&mut self, txn: &'t ArchivedTxn<'t>, plans: &[PathPlan]) -> ApplyResult<()> {
         let id = txn.session.to_native();
         match &txn.op {
-            // A single change checks its own preconditions before it has any effect.
-            ArchivedOp::Change(_) | ArchivedOp::Multi(_) => match (txn.changes(), paths) {
-                ([change], [path]) => self.change(change, path)?,
-                ([change], _) => self.change(change, &ChangePath::of(self.state, change))?,
-                (changes, []) => self.multi(
-                    changes,
-                    &Vec::from_iter(
-                        changes
-                            .iter()
-                            .map(|change| ChangePath::of(self.state, change)),
-                    ),
-                )?,
-                (changes, paths) => self.multi(changes, paths)?,
-            },
+            ArchivedOp::Change(change) => {
+                let plan = PathPlan::of_change(self.state, change);
+                self.change(TreeChange::of(change), &plan, 0)?;
+            }
+            ArchivedOp::Multi(changes) if plans.len() == changes.len() => {
+                self.multi(changes, |_, index| plans[index])?;
+            }
+            ArchivedOp::Multi(changes) => {
+                let mut plans = PathPlans::default();
+                for change in changes.iter() {
+                    plans.push(PathPlan::of_change(self.state, change));
+                }
+                self.multi(changes, |state, index| plans.get(state, index))?;
+            }
             ArchivedOp::Error { code } => self.result(|_| OpResult::Error(code.to_native())),
             ArchivedOp::MultiError { codes } => {
                 for code in codes.iter() {
@@ -249,18 +208,18 @@ impl<'t> TxnApplier<'_, '_, 't> {
                 if !is_session(id) || self.state.session(id).is_some() {
                     return Err("session id is invalid or already in use");
                 }
-                self.put_session(
+                self.state.put_session(
                     id,
-                    &SessionRecord::new(timeout_ms.to_native(), *password, native(&txn.origin)),
+                    &SessionRecord::new(timeout_ms.to_native(), *password, txn.origin.to_native()),
                 );
             }
             ArchivedOp::AttachSession { timeout_ms } => {
                 let before = self.session(id)?;
-                self.put_session(
+                self.state.put_session(
                     id,
                     &SessionRecord {
                         timeout_ms: timeout_ms.to_native(),
-                        owner: native(&txn.origin),
+                        owner: txn.origin.to_native(),
                         ..before
                     },
                 );
@@ -269,7 +228,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
             ArchivedOp::Members { text } => {
                 self.set_data(
                     &ChangePath::of_node(self.state, path::CONFIG),
-                    Cow::Owned(path::CONFIG.into()),
+                    ChangedPath::Unnamed(path::CONFIG.into()),
                     Some(text.as_bytes()),
                     MEMBERSHIP_VERSION,
                 )?;
@@ -291,18 +250,18 @@ impl<'t> TxnApplier<'_, '_, 't> {
         Ok(())
     }
 
-    fn multi(
+    #[inline]
+    fn multi<'t>(
         &mut self,
         changes: &'t [ArchivedChange<'t>],
-        paths: &[ChangePath<'t>],
+        mut plan_of: impl FnMut(&TreeState, usize) -> PathPlan,
     ) -> ApplyResult<()> {
         self.state.record_changes();
         for (index, change) in changes.iter().enumerate() {
-            self.state.prefetch_in_multi(paths, index);
-            if let Err(why) = self.change(change, &paths[index]) {
+            let plan = plan_of(self.state, index);
+            if let Err(why) = self.change(TreeChange::of(change), &plan, index as u32) {
                 self.state.undo_changes();
-                self.out.results.clear();
-                self.out.changes.clear();
+                self.out.clear();
                 return Err(why);
             }
         }
@@ -314,6 +273,11 @@ impl<'t> TxnApplier<'_, '_, 't> {
     fn skip(&mut self, why: &str) {
         self.out.has_skipped = true;
         self.result(|_| OpResult::Error(Code::RUNTIME_INCONSISTENCY));
+        self.count_skipped(why);
+    }
+
+    #[cold]
+    pub(super) fn count_skipped(&mut self, why: &str) {
         let skipped = &mut self.state.view.root.skipped;
         *skipped += 1;
         if skipped.is_power_of_two() {
@@ -326,75 +290,62 @@ impl<'t> TxnApplier<'_, '_, 't> {
         }
     }
 
-    fn change(
+    /// Applies the transaction's change with this `index`.
+    #[inline(always)]
+    pub(super) fn change(
         &mut self,
-        change: &'t ArchivedChange<'t>,
-        target: &ChangePath<'t>,
+        change: TreeChange<'_>,
+        plan: &PathPlan,
+        index: u32,
     ) -> ApplyResult<()> {
+        let shown = || ChangedPath::Named {
+            index,
+            hashes: (plan.path_hash(), plan.parent_hash),
+        };
         match change {
-            ArchivedChange::Create {
-                data,
-                acl,
-                owner,
-                parent_creates,
-                with_stat,
-                ..
-            } => {
-                let location = self.create(
-                    target,
-                    data.as_ref().map(|d| &**d),
-                    acl,
-                    owner.to_native(),
-                    parent_creates.to_native(),
-                )?;
+            TreeChange::Create(new) => {
+                let location = self.create(&ChangePath::new(new.path, plan), shown(), &new)?;
                 self.result(|state| OpResult::Created {
-                    stat: with_stat.then(|| state.node(location.handle).stat()),
+                    stat: new.with_stat.then(|| state.node(location.handle).stat()),
                 });
             }
-            ArchivedChange::Delete { .. } => {
-                Removal::new(self).node(target)?;
+            TreeChange::Delete { path } => {
+                Removal::new(self).node(&ChangePath::new(path, plan), shown())?;
                 self.result(|_| OpResult::Deleted);
             }
-            ArchivedChange::SetData {
+            TreeChange::SetData {
                 path,
                 data,
                 version,
-                ..
             } => {
-                check_new_version(path, version.to_native())?;
-                let location = self.set_data(
-                    target,
-                    Cow::Borrowed(path),
-                    data.as_ref().map(|d| &**d),
-                    version.to_native(),
-                )?;
-                self.result(|state| OpResult::DataSet {
-                    stat: state.node(location.handle).stat(),
-                });
+                check_new_version(path, version)?;
+                let stat = self.set_data(&ChangePath::new(path, plan), shown(), data, version)?;
+                self.result(|_| OpResult::DataSet { stat });
             }
-            ArchivedChange::SetAcl { acl, aversion, .. } => {
-                let location = self.set_acl(target, acl, aversion.to_native())?;
+            TreeChange::SetAcl {
+                path,
+                acl,
+                aversion,
+            } => {
+                let location = self.set_acl(&ChangePath::new(path, plan), acl, aversion)?;
                 self.result(|state| OpResult::AclSet {
                     stat: state.node(location.handle).stat(),
                 });
             }
-            ArchivedChange::DeleteTree { .. } => {
-                Removal::new(self).subtree(target)?;
+            TreeChange::DeleteTree { path } => {
+                Removal::new(self).subtree(&ChangePath::new(path, plan))?;
                 self.result(|_| OpResult::Deleted);
             }
-            skipped @ ArchivedChange::CreateSkipped { .. } if skipped.starts_counting_sets() => {
+            TreeChange::StartCountingSets => {
                 self.state.start_counting_sets();
                 self.result(|_| OpResult::Checked);
             }
-            ArchivedChange::Check
-            | ArchivedChange::CreateSkipped { .. }
-            | ArchivedChange::DeleteSkipped => {
-                self.result(|_| OpResult::Checked);
-            }
+            TreeChange::Nothing => self.result(|_| OpResult::Checked),
         }
         Ok(())
     }
 
+    #[inline(always)]
     fn result(&mut self, result: impl FnOnce(&TreeState) -> OpResult) {
         if self.want.results {
             self.out.results.push(result(self.state));
@@ -403,36 +354,23 @@ impl<'t> TxnApplier<'_, '_, 't> {
 
     #[inline]
     pub(super) fn find(&self, path: &ChangePath<'_>) -> ApplyResult<NodeLocation> {
-        if !path.handle.is_none() {
-            return Ok(NodeLocation {
-                handle: path.handle,
-                key: path.key,
-            });
-        }
         self.state.locate(path).ok_or(MISSING)
-    }
-
-    fn intern(&mut self, acl: &ArchivedAclOption<'t>) -> AclId {
-        let TreeState { acls, view, .. } = &mut *self.state;
-        match acl.as_ref() {
-            None => acls.add_ref(AclId::OPEN),
-            Some(list) => acls.intern(
-                &mut view.acls,
-                list.iter()
-                    .map(|a| (a.perms.to_native() as i32, &*a.scheme, &*a.id)),
-            ),
-        }
     }
 
     fn create(
         &mut self,
-        target: &ChangePath<'t>,
-        data: Option<&[u8]>,
-        acl: &ArchivedAclOption<'t>,
-        owner: i64,
-        parent_creates: u32,
+        target: &ChangePath<'_>,
+        shown: ChangedPath,
+        new: &NewNode<'_>,
     ) -> ApplyResult<NodeLocation> {
-        let path = target.node.path;
+        let NewNode {
+            path,
+            data,
+            acl,
+            owner,
+            parent_creates,
+            ..
+        } = *new;
         let (parent, record) = self.parent_of_new(target)?;
         if is_session(owner) {
             self.session(owner)?;
@@ -446,11 +384,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
             parent_creates,
         )?;
         // The last check, after which the create cannot fail.
-        let nodes = &self.state.root.nodes;
-        if nodes
-            .find_child(self.state.heap.mem(), parent, target.name(), target.key)
-            .is_some()
-        {
+        if !target.found.is_absent && self.state.has_child(parent, target) {
             return Err(EXISTS);
         }
 
@@ -466,7 +400,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
             root.nodes.store_path(heap, record.node, target.parent.path);
         }
 
-        let acl = self.intern(acl);
+        let acl = self.state.intern(acl);
         let fields = NodeHeader {
             owner,
             ..NodeHeader::of(self.zxid, self.time_ms, acl.0, parent)
@@ -480,7 +414,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
         if self.want.paths {
             self.out.changes.push(NodeChange {
                 kind: ChangeKind::Created,
-                path: Cow::Borrowed(path),
+                path: shown,
                 acl,
                 parent_acl,
             });
@@ -495,7 +429,11 @@ impl<'t> TxnApplier<'_, '_, 't> {
     /// clients cannot observe.
     #[inline]
     fn parent_of_new(&mut self, path: &ChangePath<'_>) -> ApplyResult<(u32, Record)> {
-        if let Some(found) = self.state.guessed_parent(path) {
+        let number = path.found.parent_number;
+        if number != NONE {
+            return Ok((number, self.state.record(number)));
+        }
+        if let Some(found) = self.state.guessed_parent(path.parent) {
             return Ok(found);
         }
         let mut location = self
@@ -521,13 +459,14 @@ impl<'t> TxnApplier<'_, '_, 't> {
         }
     }
 
+    /// Returns the new Stat.
     fn set_data(
         &mut self,
         target: &ChangePath<'_>,
-        shown: Cow<'t, str>,
+        shown: ChangedPath,
         data: Option<&[u8]>,
         version: i32,
-    ) -> ApplyResult<NodeLocation> {
+    ) -> ApplyResult<Stat> {
         let path = target.node.path;
         let mut location = self.find(target)?;
         let node = self.state.node(location.handle).node();
@@ -537,7 +476,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
             version,
             ..node.fields()
         };
-        let growth = self
+        let (growth, children) = self
             .state
             .update_node(&mut location, target.node, &fields, data);
         self.state.count_child_set(fields.parent);
@@ -560,36 +499,38 @@ impl<'t> TxnApplier<'_, '_, 't> {
             });
         }
         self.state.count_in_quota(path, 0, growth);
-        self.locate_after_quota_update(location, path)
+
+        // Reading the new block would wait for its stores. Only quotas and Keeper's cversion need it.
+        if self.state.has_quotas() || self.state.counts_child_sets() {
+            let location = self.locate_after_quota_update(location, path)?;
+            return Ok(self.state.node(location.handle).stat());
+        }
+        Ok(fields.stat(children, data.map_or(0, <[u8]>::len) as u32))
     }
 
     fn set_acl(
         &mut self,
         target: &ChangePath<'_>,
-        acl: &ArchivedAclOption<'t>,
+        acl: AclEntries<'_>,
         aversion: i32,
     ) -> ApplyResult<NodeLocation> {
         let hashed = target.node;
         let mut location = self.find(target)?;
-        let acl = self.intern(acl);
+        let acl = self.state.intern(acl);
         self.state.undo.push(ChangeRecord::Updated {
             node: location.handle,
         });
-        self.state.before_stat_change(location.handle, hashed);
-        let fields = self.state.node(location.handle).node().fields();
+        let children = self.state.before_stat_change(location.handle, hashed);
+        let old = self.state.node(location.handle).node().fields();
+        let new = NodeHeader {
+            acl: acl.0,
+            aversion,
+            ..old
+        };
         let (heap, root) = self.state.parts();
-        root.nodes.rewrite(
-            heap,
-            &mut location,
-            &NodeHeader {
-                acl: acl.0,
-                aversion,
-                ..fields
-            },
-            None,
-        );
-        self.state.after_stat_change(location.handle, hashed);
-        self.state.acls.drop_ref(AclId(fields.acl));
+        root.nodes.rewrite(heap, &mut location, &new, None);
+        self.state.add_stat(&new, children, hashed.hash);
+        self.state.acls.drop_ref(AclId(old.acl));
         Ok(location)
     }
 
@@ -597,30 +538,12 @@ impl<'t> TxnApplier<'_, '_, 't> {
         self.state.session(id).ok_or(NO_SESSION)
     }
 
-    /// Adds or replaces a session.
-    fn put_session(&mut self, id: i64, session: &SessionRecord) {
-        let before = self
-            .state
-            .session(id)
-            .map_or(0, |before| digest::session_item(id, &before));
-        self.state.digest_with(|all| {
-            all.wrapping_sub(before)
-                .wrapping_add(digest::session_item(id, session))
-        });
-        let (heap, root) = self.state.parts();
-        root.sessions.put(heap, id, session);
-    }
-
     /// Removes the session and deletes its ephemeral nodes.
-    fn close_session(&mut self, id: i64, mut session: SessionRecord) {
-        self.state
-            .digest_with(|all| all.wrapping_sub(digest::session_item(id, &session)));
+    fn close_session(&mut self, id: i64, session: SessionRecord) {
         if !falconer_wire::mutant!(EphemeralsStay) {
             Removal::new(self).ephemerals(id, session.ephemeral_count());
         }
-        let (heap, root) = self.state.parts();
-        root.sessions.remove(heap, id);
-        session.nodes.clear(heap);
+        self.state.remove_session(id, session);
     }
 }
 

@@ -128,6 +128,11 @@ impl<'a> NodeBlock<'a> {
         }
     }
 
+    /// Returns whether both are the very same block.
+    pub(super) fn is(self, other: NodeBlock<'_>) -> bool {
+        std::ptr::eq(self.words, other.words)
+    }
+
     #[inline]
     fn header_words(self) -> usize {
         header_words(self.words[3])

@@ -47,6 +47,13 @@ impl ChildSets {
         }
     }
 
+    pub(super) fn replace(&mut self, heap: &mut Heap, parent: u32, sets: u32) {
+        self.remove(heap, parent);
+        if sets != 0 {
+            self.add(heap, parent, sets);
+        }
+    }
+
     /// Starts counting, or stops and forgets the counts.
     pub(super) fn set_counting(&mut self, heap: &mut Heap, is_counting: bool) {
         self.is_counting = is_counting;

@@ -14,6 +14,9 @@ const PART_BYTES: usize = 8 << 10;
 /// Bytes of ACLs that take about as long to free as one part takes to compact.
 const ACL_BYTES_PER_PART: usize = 64 << 10;
 
+/// Parts compacted with each batch: about 10 us.
+const PARTS_PER_BATCH: usize = 2;
+
 /// The position at which a compaction pass resumes.
 #[derive(Clone, Copy)]
 pub(super) enum CompactionCursor {
@@ -29,6 +32,11 @@ impl TreeState {
     /// longer read.
     pub fn tidy(&mut self, parts: usize) -> bool {
         self.compact(parts, true)
+    }
+
+    /// Does the share of the compaction that falls to one batch of writes.
+    pub fn compact_for_batch(&mut self) {
+        self.compact(PARTS_PER_BATCH, false);
     }
 
     /// Like [`TreeState::tidy`], but tolerates more waste unless the server `is_idle`.

@@ -11,14 +11,18 @@
 //!  └── AclLists, Quotas   nodes and sessions live in the Heap; versions share unchanged blocks
 //! TreeState = newest TreeView + writer-only indexes: AclTable, ReapIndex
 //! ```
-//! The module uses no clock, I/O or randomness. Applying cannot fail: prepare has made all
-//! decisions, and an inconsistent change is skipped. Prepare also enforces permissions, versions
+//! The module uses no clock, I/O or randomness. Applying cannot fail: the leader has made all
+//! decisions, and an inconsistent change is skipped. The leader also enforces permissions, versions
 //! and quotas; this module only tracks quota usage.
+//!
+//! To follow a write, read `plan`, `apply` and `accounts`. `undo` takes back a multi that fails, and
+//! `revert` the writes of a deposed leader.
 
 mod accounts;
 mod acl;
 mod apply;
 mod block;
+mod change;
 pub mod child_sets;
 mod children;
 mod compaction;
@@ -30,14 +34,17 @@ pub mod id_map;
 pub mod index;
 #[cfg(test)]
 mod model;
+mod multi;
 pub mod networks;
 mod nodes;
 mod ordered;
 pub mod owner;
+mod parent_numbers;
 mod parents;
 pub mod path;
 mod path_index;
 mod pinned;
+mod plan;
 mod preconditions;
 mod prefetch;
 mod quota;
@@ -46,7 +53,7 @@ mod records;
 mod removal;
 pub mod replacement;
 mod replay;
-mod resolve;
+mod revert;
 mod scrub;
 mod search;
 mod session;
@@ -61,15 +68,17 @@ mod view;
 mod walk;
 
 pub use acl::{AclId, PERMS_ALL};
-pub use apply::{ApplyOptions, ApplyOutput, ChangeKind, NodeChange, OpResult};
+pub use change::{AclEntries, NewNode, TreeChange};
+pub use change::{ApplyOptions, ApplyOutput, ChangeKind, ChangedPath, NodeChange, OpResult};
 pub use flip::BitFlip;
 pub use heap::{PrefaultTask, set_huge_pages, set_numa_node, set_prefaulter};
 pub use hints::NodeHints;
+pub use multi::MultiApplier;
 pub use path_index::TOGETHER as PREFETCHED_TOGETHER;
-pub use prefetch::TxnPrefetcher;
-pub use quota::QuotaRoot;
+pub use pinned::TreeMemory;
+pub use plan::{ParentOfNew, PathPlan, PathUse};
+pub use prefetch::{PathPlans, TxnPlanner};
 pub use quota::QuotaValues;
-pub use resolve::ChangePath;
 pub use scrub::TreeScrub;
 pub use session::SessionRecord;
 pub use view::{NodeRef, TreeView};
@@ -104,14 +113,11 @@ pub struct TreeState {
     /// Position of the compaction in progress, if any.
     compaction: Option<compaction::CompactionCursor>,
     parents: parents::OpenParents,
-    parent_numbers: resolve::ParentNumbers,
+    parent_numbers: parent_numbers::ParentNumbers,
     totals_writer: totals::TotalsWriter,
     pending_stats: digest::PendingStats,
     logged_parents: children::LoggedParents,
     undo: undo::UndoLog,
-    /// By server id: the disk that was admitted last, and the zxid of its first admission.
-    /// Snapshots do not include this.
-    admissions: BTreeMap<u16, (u128, Zxid)>,
 }
 
 impl Deref for TreeState {
@@ -208,6 +214,7 @@ impl TreeState {
             root,
             totals: Default::default(),
             pinned: Default::default(),
+            admissions: Default::default(),
             largest_object_bytes: 0,
         };
         TreeState {
@@ -223,16 +230,7 @@ impl TreeState {
             pending_stats: Default::default(),
             logged_parents: Default::default(),
             undo: Default::default(),
-            admissions: BTreeMap::new(),
         }
-    }
-
-    /// The latest admission of each server since the snapshot that this state was loaded from:
-    /// server id, disk id and zxid.
-    pub fn admissions(&self) -> impl Iterator<Item = (u16, u128, Zxid)> {
-        self.admissions
-            .iter()
-            .map(|(server, (disk, zxid))| (*server, *disk, *zxid))
     }
 
     fn admit(&mut self, server: u16, disk: u128, zxid: Zxid) {
@@ -241,7 +239,7 @@ impl TreeState {
             .get(&server)
             .is_none_or(|(known, _)| *known != disk)
         {
-            self.admissions.insert(server, (disk, zxid));
+            Arc::make_mut(&mut self.view.admissions).insert(server, (disk, zxid));
         }
     }
 
@@ -251,12 +249,13 @@ impl TreeState {
         self.settle();
         let totals = self.publish_totals();
         let reader = self.heap.publish();
-        self.view.pinned.bytes = self.heap.garbage_bytes();
+        self.view.pinned.on_published(self.memory());
         Arc::new(TreeView {
             reader,
             totals,
             pinned: self.view.pinned.clone(),
             largest_object_bytes: self.heap.largest_object_bytes(),
+            admissions: self.view.admissions.clone(),
             acls: self.view.acls.clone(),
             quotas: self.view.quotas.clone(),
             root: TreeRoot {
@@ -270,6 +269,14 @@ impl TreeState {
     /// views reach.
     pub fn memory_bytes(&self) -> usize {
         self.heap.used_bytes() + self.acls.bytes() + self.quotas.bytes
+    }
+
+    pub fn memory(&self) -> TreeMemory {
+        TreeMemory {
+            total_bytes: self.memory_bytes(),
+            garbage_bytes: self.heap.garbage_bytes(),
+            freed_bytes: self.heap.freed_bytes(),
+        }
     }
 
     /// Returns whether publishing more versions would free a significant amount of memory.

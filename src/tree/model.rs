@@ -709,10 +709,11 @@ pub(super) fn apply_and_compare(
         );
     }
     assert_eq!(applied.results, results);
+    let txn = batch.txns().next().expect("the batch has one");
     let seen: Vec<ChangeNotice> = applied
         .changes
         .iter()
-        .map(|c| (c.kind, c.path.to_string()))
+        .map(|c| (c.kind, c.path.in_txn(txn).to_owned()))
         .collect();
     assert_eq!(seen, changes);
     for change in &applied.changes {
@@ -772,6 +773,26 @@ proptest! {
     }
 
     #[test]
+    fn a_reverted_state_agrees_with_the_model(intents in prop::collection::vec(model_request(), 1..300), every in 5..80usize) {
+        let mut model = TreeModel::new();
+        let mut state = TreeState::new(true);
+        for intents in intents.chunks(every) {
+            let committed = state.publish();
+            let mut lost = model.clone();
+            apply_all(&mut lost, &mut state, intents);
+            state.tidy(4);
+            state.revert_to(&committed);
+            drop(committed);
+            model.assert_equals(&state);
+            prop_assert_eq!(state.digest(), Some(state.compute_digest()));
+
+            // The same zxids now carry other writes.
+            apply_all(&mut model, &mut state, &intents[intents.len() / 3..]);
+            model.assert_equals(&state);
+        }
+    }
+
+    #[test]
     fn a_batch_is_settled_when_it_is_published(intents in prop::collection::vec(model_request(), 1..150), batch_txns in 2..60usize) {
         let mut model = TreeModel::new();
         let mut state = TreeState::new(true);
@@ -786,7 +807,7 @@ proptest! {
                 for txn in batch.txns() {
                     state.apply_unsettled(
                         txn,
-                        &mut [],
+                        &[],
                         &mut applied,
                         ApplyOptions {
                             results: true,

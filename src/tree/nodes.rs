@@ -124,6 +124,11 @@ impl NodeStore {
         self.index.prefetch_absent(mem, keys);
     }
 
+    /// Like [`NodeStore::prefetch_absent`], but waits for no cache miss.
+    pub(super) fn prefetch_buckets(&self, mem: HeapRef<'_>, keys: &[u64]) {
+        self.index.prefetch_buckets(mem, keys);
+    }
+
     /// Like [`NodeStore::prefetch`], for a version that many later ones have replaced.
     pub(super) fn prefetch_old(&self, mem: HeapRef<'_>, keys: &[u64]) -> [HeapHandle; TOGETHER] {
         self.index.prefetch_copies(mem, keys);
@@ -375,8 +380,7 @@ impl NodeStore {
         self.index.fill(heap, entries);
     }
 
-    /// Stores and indexes a node. The caller must add it to its parent's children and totals. A
-    /// node that has a number already gets that record back, without descendants.
+    /// Stores and indexes a node. The caller must add it to its parent's children and totals.
     #[inline(always)]
     pub(super) fn create(
         &mut self,
@@ -387,17 +391,48 @@ impl NodeStore {
         data: Option<&[u8]>,
     ) -> NodeLocation {
         let handle = NodeBlock::store(heap, fields, name, data);
-        if fields.number != NONE {
-            self.change_record(heap, fields.number, |record| {
-                record.node = handle;
-                record.below = Default::default();
-            });
-        } else if fields.owner != 0 {
+        if fields.owner != 0 {
             let number = self.add_record(heap, handle, fields);
             NodeBlock::set_number(heap, handle, number);
         }
         self.index.insert(heap, key, handle);
         NodeLocation { handle, key }
+    }
+
+    /// Indexes the block of a removed node again. Its retirement must still be postponed. A node
+    /// that has a number gets that record back, without descendants.
+    pub(super) fn revive(&mut self, heap: &mut Heap, location: NodeLocation) {
+        let number = NodeBlock::at(heap.mem(), location.handle).number();
+        if number != NONE {
+            self.change_record(heap, number, |record| {
+                record.node = location.handle;
+                record.below = Default::default();
+            });
+        }
+        self.index.insert(heap, location.key, location.handle);
+        heap.revive(location.handle);
+    }
+
+    /// Replaces a node's block with an `earlier` one that has the same number, and whose retirement
+    /// is still postponed.
+    pub(super) fn revive_block(
+        &mut self,
+        heap: &mut Heap,
+        location: &mut NodeLocation,
+        earlier: HeapHandle,
+    ) {
+        let number = NodeBlock::at(heap.mem(), earlier).number();
+        self.replace_block(heap, location, number, earlier);
+        heap.revive(earlier);
+    }
+
+    /// Returns the blocks that only this version has, and those that only `earlier` has.
+    pub(super) fn blocks_changed(
+        &self,
+        mem: HeapRef<'_>,
+        earlier: &NodeStore,
+    ) -> (Vec<HeapHandle>, Vec<HeapHandle>) {
+        self.index.difference(mem, &earlier.index)
     }
 
     /// Stores the whole path in the block of an indexed parent, if that shortens lookups. This

@@ -37,8 +37,9 @@ impl TreeState {
             Some(_) => self.close_slot(slot),
             None => {}
         }
-        self.parent_numbers.remember(path, number);
-        self.remove_stat(record.node, record.children.stat(), path.hash);
+        self.parent_numbers.remember(path.hash, number);
+        let fields = self.node(record.node).node().fields();
+        self.remove_stat(&fields, record.children.stat(), path.hash);
         self.parents.used |= 1 << slot;
         self.parents.slots[slot] = (number, path.hash);
     }
@@ -61,6 +62,7 @@ impl TreeState {
         let (number, path_hash) = self.parents.slots[slot];
         self.parents.used &= !(1 << slot);
         let record = self.record(number);
-        self.add_stat(record.node, record.children.stat(), path_hash);
+        let fields = self.node(record.node).node().fields();
+        self.add_stat(&fields, record.children.stat(), path_hash);
     }
 }

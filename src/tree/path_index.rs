@@ -307,12 +307,16 @@ impl PathIndex {
         }
     }
 
-    /// Call before [`PathIndex::prefetch`] in an old version. Its buckets are then mostly copies,
-    /// each of which would be a cache miss of its own.
-    pub(super) fn prefetch_copies(&self, mem: HeapRef<'_>, hashes: &[u64]) {
+    pub(super) fn prefetch_buckets(&self, mem: HeapRef<'_>, hashes: &[u64]) {
         for hash in hashes {
             self.bucket(mem, *hash).prefetch();
         }
+    }
+
+    /// Call before [`PathIndex::prefetch`] in an old version. Its buckets are then mostly copies,
+    /// each of which would be a cache miss of its own.
+    pub(super) fn prefetch_copies(&self, mem: HeapRef<'_>, hashes: &[u64]) {
+        self.prefetch_buckets(mem, hashes);
         for hash in hashes {
             mem.buckets()
                 .prefetch_copy(self.bucket(mem, *hash), self.version);
@@ -343,6 +347,35 @@ impl PathIndex {
             self.load(mem, number, &mut entries);
         }
         (entries.into_iter().map(node), next)
+    }
+
+    /// Returns the nodes that only this index has, and those that only `earlier` has.
+    pub(super) fn difference(
+        &self,
+        mem: HeapRef<'_>,
+        earlier: &PathIndex,
+    ) -> (Vec<HeapHandle>, Vec<HeapHandle>) {
+        let mut now = Entries::new();
+        let mut then = Entries::new();
+        for number in 0..self.buckets {
+            if mem.buckets().current(number).changed_in() > earlier.version {
+                self.load(mem, number, &mut now);
+                if number < earlier.buckets {
+                    earlier.load(mem, number, &mut then);
+                }
+            }
+        }
+
+        // A split moves entries, so they are compared across buckets.
+        now.sort_unstable();
+        then.sort_unstable();
+        let only_in = |one: &[u64], other: &[u64]| {
+            let entries = one
+                .iter()
+                .filter(|entry| other.binary_search(entry).is_err());
+            entries.copied().map(node).collect()
+        };
+        (only_in(&now, &then), only_in(&then, &now))
     }
 
     /// Moves the overflow lists of the part that covers `hash` out of closed chunks.

@@ -9,8 +9,41 @@ use std::sync::atomic::{AtomicU64, Ordering};
 #[derive(Clone, Default)]
 pub(super) struct PinnedVersions {
     /// Memory that only older versions reached when this one was published.
-    pub bytes: usize,
+    bytes: usize,
+    /// The same, with all that had been freed by then.
+    retired_bytes: usize,
     marks: Arc<RecallMarks>,
+}
+
+impl PinnedVersions {
+    pub(super) fn on_published(&mut self, memory: TreeMemory) {
+        self.bytes = memory.garbage_bytes;
+        self.retired_bytes = memory.garbage_bytes + memory.freed_bytes;
+    }
+}
+
+/// The memory of a tree and all its versions at one moment.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TreeMemory {
+    /// See [`super::TreeState::memory_bytes`].
+    pub total_bytes: usize,
+    /// The part that only older versions reach.
+    pub(super) garbage_bytes: usize,
+    /// All garbage that has been freed since the tree was created.
+    pub(super) freed_bytes: usize,
+}
+
+impl TreeMemory {
+    /// Returns the memory of the newest version.
+    pub fn live_bytes(&self) -> usize {
+        self.total_bytes.saturating_sub(self.garbage_bytes)
+    }
+
+    /// Returns the memory that only versions before `view` reach. On a leader, this leaves out what
+    /// uncommitted writes have replaced.
+    pub fn pinned_before(&self, view: &TreeView) -> usize {
+        view.pinned.retired_bytes.saturating_sub(self.freed_bytes)
+    }
 }
 
 /// Zxids, shared by all views of one tree.

@@ -5,8 +5,7 @@
 
 use super::heap::HeapHandle;
 use super::path_index::{NODE_LINES, TOGETHER};
-use super::{ChangePath, TreeState, TreeView, path};
-use falconer_wire::request::scan::NodeWrite;
+use super::{PathPlan, PathUse, TreeState, TreeView, path};
 use falconer_wire::txn::ArchivedChange;
 use smallvec::SmallVec;
 use std::ops::Range;
@@ -18,27 +17,11 @@ const NODES_MIN: usize = 2000;
 /// prefetches that follow each other closely wait together.
 const GROUP_CHANGES: usize = 2 * TOGETHER;
 
-/// Collects paths that are about to be looked up and prefetches them in groups. Dropping it
-/// prefetches the last group.
-pub struct PathPrefetcher<'v> {
-    view: &'v TreeView,
-    keys: [u64; TOGETHER],
-    len: usize,
-    /// The number of parents among the keys, and the key of the last.
-    parents: usize,
-    last_parent: u64,
-}
-
 impl TreeView {
-    /// Returns a prefetcher, or `None` if the tree is too small to benefit.
-    pub fn prefetch(&self) -> Option<PathPrefetcher<'_>> {
-        (self.node_count() >= NODES_MIN).then(|| PathPrefetcher {
-            view: self,
-            keys: [0; TOGETHER],
-            len: 0,
-            parents: 0,
-            last_parent: 0,
-        })
+    /// Returns whether the tree is large enough to gain from prefetching.
+    #[inline]
+    pub fn is_worth_prefetching(&self) -> bool {
+        self.node_count() >= NODES_MIN
     }
 
     /// Returns the `items` unchanged, and prefetches the nodes at their paths one group at a time.
@@ -53,12 +36,14 @@ impl TreeView {
         let mut next = TOGETHER;
         std::iter::from_fn(move || {
             if next == TOGETHER {
-                let Some(mut prefetch) = self.prefetch() else {
+                if !self.is_worth_prefetching() {
                     return items.next();
-                };
-                for (slot, item) in group.iter_mut().zip(&mut items) {
-                    prefetch.add(path(slot.insert(item)).as_bytes());
                 }
+                let mut keys = SmallVec::<u64, TOGETHER>::new();
+                for (slot, item) in group.iter_mut().zip(&mut items) {
+                    keys.push(self.root.nodes.key(path(slot.insert(item))));
+                }
+                self.prefetch_keys(&keys);
                 next = 0;
             }
             next += 1;
@@ -66,135 +51,125 @@ impl TreeView {
         })
     }
 
-    /// Call before each operation of a multi is validated. Continues where
-    /// `PathPrefetcher::add_write` has stopped.
-    #[inline]
-    pub fn prefetch_in_request<'r>(
-        &self,
-        writes: &mut impl Iterator<Item = NodeWrite<'r>>,
-        index: usize,
-    ) {
-        if index > 0
-            && index.is_multiple_of(TOGETHER)
-            && let Some(mut prefetch) = self.prefetch()
-        {
-            prefetch.add_group(writes.skip(if index == TOGETHER { TOGETHER } else { 0 }));
-        }
-    }
-}
-
-impl PathPrefetcher<'_> {
-    /// Adds a path, which need not be valid.
-    #[inline]
-    pub(crate) fn add(&mut self, path: &[u8]) {
-        self.add_key(self.view.root.nodes.key(path));
-    }
-
-    /// Adds the nodes that validating a request reads. Only the start of a long multi would stay in
-    /// the cache. Returns the number of operations that it covers.
-    #[inline]
-    pub fn add_write(&mut self, op: i32, body: &[u8]) -> usize {
-        self.add_group(NodeWrite::all(op, body))
-    }
-
-    #[inline]
-    fn add_group<'r>(&mut self, writes: impl Iterator<Item = NodeWrite<'r>>) -> usize {
-        let mut count = 0;
-        for write in writes.take(TOGETHER) {
-            count += 1;
-            if !write.is_sequential {
-                self.add(write.path);
-            }
-            if write.changes_parent() {
-                let key = self
-                    .view
-                    .root
-                    .nodes
-                    .key(&write.path[..path::last_slash(write.path).unwrap_or(0)]);
-                if std::mem::replace(&mut self.last_parent, key) != key {
-                    self.parents += 1;
-                    self.add_key(key);
-                }
-            }
-        }
-        count
-    }
-
-    #[inline]
-    fn add_key(&mut self, key: u64) {
-        self.keys[self.len] = key;
-        self.len += 1;
-        if self.len == TOGETHER {
-            self.flush();
-        }
-    }
-
-    fn flush(&mut self) {
+    fn prefetch_keys(&self, keys: &[u64]) {
         // A single lookup has no other cache misses to overlap with.
-        if let keys @ [_, _, ..] = &self.keys[..std::mem::take(&mut self.len)] {
-            let nodes = &self.view.root.nodes;
-            let mem = self.view.reader.mem();
-            let found = nodes.prefetch(mem, keys);
-            if std::mem::take(&mut self.parents) > 1 {
-                nodes.prefetch_records_of(mem, &found);
-            }
-            nodes.prefetch_lineages(mem, &found);
+        if keys.len() > 1 {
+            let nodes = &self.root.nodes;
+            let found = nodes.prefetch(self.reader.mem(), keys);
+            nodes.prefetch_lineages(self.reader.mem(), &found);
         }
     }
 }
 
-impl Drop for PathPrefetcher<'_> {
-    fn drop(&mut self) {
-        self.flush();
+/// The plans of consecutive changes, which are prefetched one group at a time as they are taken.
+#[derive(Default)]
+pub struct PathPlans {
+    plans: Vec<PathPlan>,
+    prefetched: usize,
+    /// The paths of the sequential creates in order, without their digits.
+    prefixes: Vec<u8>,
+    /// The part of `prefixes` that belongs to the plans before `prefetched`.
+    prefetched_prefix_bytes: usize,
+}
+
+impl PathPlans {
+    #[inline]
+    pub(super) fn push(&mut self, plan: PathPlan) {
+        self.plans.push(plan);
+    }
+
+    /// See [`PathPlan::new`].
+    #[inline]
+    pub fn add(&mut self, tree: &TreeView, path: &[u8], path_use: PathUse) {
+        if path_use == PathUse::CreateSequential {
+            self.prefixes.extend_from_slice(path);
+        }
+        self.plans.push(PathPlan::new(tree, path, path_use));
+    }
+
+    /// Returns the index that the next plan will have.
+    #[inline]
+    pub fn next_index(&self) -> usize {
+        self.plans.len()
+    }
+
+    pub fn clear(&mut self) {
+        self.plans.clear();
+        self.prefetched = 0;
+        self.prefixes.clear();
+        self.prefetched_prefix_bytes = 0;
+    }
+
+    /// Returns the plan of the change that is applied next.
+    #[inline]
+    pub fn get(&mut self, state: &TreeState, index: usize) -> PathPlan {
+        while index >= self.prefetched {
+            self.prefetch_group(state);
+        }
+        self.plans[index]
+    }
+
+    fn prefetch_group(&mut self, state: &TreeState) {
+        let start = self.prefetched;
+        assert!(start < self.plans.len(), "the plan has been added");
+        self.prefetched = self.plans.len().min(start + GROUP_CHANGES);
+        let group = &self.plans[start..self.prefetched];
+        state.prefetch_changes(group);
+
+        if self.prefetched_prefix_bytes < self.prefixes.len() {
+            let prefixes = &self.prefixes[self.prefetched_prefix_bytes..];
+            self.prefetched_prefix_bytes += state.prefetch_sequential(group, prefixes);
+        }
     }
 }
 
-/// Prepares the paths of a sequence of transactions in groups, and prefetches what applying them
-/// reads.
-pub struct TxnPrefetcher<'t, I: Iterator> {
-    /// The changes of each transaction that has not been prefetched yet.
+/// Plans a sequence of transactions in groups, and prefetches what applying them reads.
+pub struct TxnPlanner<I: Iterator> {
+    /// The changes of each transaction that has not been planned yet.
     upcoming: std::iter::Peekable<I>,
-    paths: Vec<ChangePath<'t>>,
-    /// The number of paths of each transaction in the group.
+    plans: Vec<PathPlan>,
+    /// The number of plans of each transaction in the group.
     counts: [u8; GROUP_CHANGES],
     /// The transactions of the group that are not applied yet.
     unapplied: Range<usize>,
-    /// The position of the next path.
+    /// The position of the next plan.
     next: usize,
 }
 
-impl<'t, I: Iterator<Item = &'t [ArchivedChange<'t>]>> TxnPrefetcher<'t, I> {
+impl<'t, I: Iterator<Item = &'t [ArchivedChange<'t>]>> TxnPlanner<I> {
     pub fn new(txns: I) -> Self {
-        TxnPrefetcher {
+        TxnPlanner {
             upcoming: txns.peekable(),
-            paths: Vec::new(),
+            plans: Vec::new(),
             counts: [0; GROUP_CHANGES],
             unapplied: 0..0,
             next: 0,
         }
     }
 
-    /// Call before applying each transaction. Returns the paths of its changes, or none for a long
+    /// Call before applying each transaction. Returns the plans of its changes, or none for a long
     /// multi.
     #[inline]
-    pub fn step(&mut self, state: &TreeState) -> &mut [ChangePath<'t>] {
+    pub fn step(&mut self, state: &TreeState) -> &mut [PathPlan] {
         if self.unapplied.is_empty() {
-            self.prepare_group(state);
+            self.plan_group(state);
         }
         let txn = self.unapplied.next();
         let count = txn.map_or(0, |txn| usize::from(self.counts[txn]));
         self.next += count;
-        &mut self.paths[self.next - count..self.next]
+        &mut self.plans[self.next - count..self.next]
     }
 
-    fn prepare_group(&mut self, state: &TreeState) {
-        self.paths.clear();
+    fn plan_group(&mut self, state: &TreeState) {
+        self.plans.clear();
         let mut txns = 0;
         while let Some(changes) = self.upcoming.next_if(|changes| {
-            self.paths.len() + changes.len() <= GROUP_CHANGES && txns < GROUP_CHANGES
+            self.plans.len() + changes.len() <= GROUP_CHANGES && txns < GROUP_CHANGES
         }) {
-            let paths = changes.iter().map(|change| ChangePath::of(state, change));
-            self.paths.extend(paths);
+            let plans = changes
+                .iter()
+                .map(|change| PathPlan::of_change(state, change));
+            self.plans.extend(plans);
             self.counts[txns] = changes.len() as u8;
             txns += 1;
         }
@@ -203,42 +178,67 @@ impl<'t, I: Iterator<Item = &'t [ArchivedChange<'t>]>> TxnPrefetcher<'t, I> {
         }
         self.unapplied = 0..txns;
         self.next = 0;
-        state.prefetch_changes(&self.paths);
+        state.prefetch_changes(&self.plans);
     }
 }
 
 impl TreeState {
-    /// Call before each change of a multi. A [`TxnPrefetcher`] covers only short ones.
-    #[inline]
-    pub(super) fn prefetch_in_multi(&self, paths: &[ChangePath<'_>], index: usize) {
-        if paths.len() > GROUP_CHANGES && index.is_multiple_of(GROUP_CHANGES) {
-            self.prefetch_changes(&paths[index..paths.len().min(index + GROUP_CHANGES)]);
+    /// Prefetches the buckets of the names that the sequential creates among `plans` will probably
+    /// get. Returns how many bytes of `prefixes` are theirs.
+    fn prefetch_sequential(&self, plans: &[PathPlan], prefixes: &[u8]) -> usize {
+        let mut keys = SmallVec::<u64, GROUP_CHANGES>::new();
+        let mut path = SmallVec::<u8, 256>::new();
+        let mut used_bytes = 0;
+        // The parent of the last one, and the number that its next child gets.
+        let mut next = None;
+
+        for plan in plans
+            .iter()
+            .filter(|plan| plan.path_use == PathUse::CreateSequential)
+        {
+            let prefix = &prefixes[used_bytes..][..plan.path_bytes as usize];
+            used_bytes += prefix.len();
+            let Some(parent) = self.parent_numbers.guess(plan.parent_hash) else {
+                continue;
+            };
+            let creates = match next {
+                Some((last, creates)) if last == parent => creates,
+                _ => self.record(parent).children.stat().creates,
+            };
+            next = Some((parent, path::next_creates(creates)));
+
+            path.clear();
+            path.extend_from_slice_copy(prefix);
+            path.extend_from_slice_copy(&path::sequence_digits(creates));
+            keys.push(self.root.nodes.key(&path));
         }
+        self.root.nodes.prefetch_buckets(self.heap.mem(), &keys);
+        used_bytes
     }
 
     /// Prefetches the nodes of a group of changes. For creates and deletes, also prefetches the
     /// parents and their child lists. Each stage finds the addresses for the next.
-    fn prefetch_changes(&self, paths: &[ChangePath<'_>]) {
-        if paths.len() < 2 || self.node_count() < NODES_MIN {
+    fn prefetch_changes(&self, paths: &[PathPlan]) {
+        if paths.len() < 2 || !self.is_worth_prefetching() {
             return;
         }
         let nodes = &self.root.nodes;
         let mem = self.heap.mem();
 
-        let mut with_parent = SmallVec::<&ChangePath<'_>, GROUP_CHANGES>::new();
+        let mut with_parent = SmallVec::<&PathPlan, GROUP_CHANGES>::new();
         with_parent.extend(paths.iter().filter(|path| path.has_parent()));
-        with_parent.dedup_by_key(|path| path.parent.hash);
+        with_parent.dedup_by_key(|path| path.parent_hash);
         for path in &with_parent {
-            self.parent_numbers.prefetch(path.parent);
+            self.parent_numbers.prefetch(path.parent_hash);
         }
 
         let mut new_keys = SmallVec::<u64, GROUP_CHANGES>::new();
-        let mut existing = SmallVec::<&ChangePath<'_>, GROUP_CHANGES>::new();
+        let mut existing = SmallVec::<&PathPlan, GROUP_CHANGES>::new();
         for path in paths {
-            if path.is_create {
-                new_keys.push(path.key);
-            } else {
-                existing.push(path);
+            match path.path_use {
+                PathUse::Create => new_keys.push(path.key),
+                PathUse::Delete | PathUse::Update => existing.push(path),
+                PathUse::CreateSequential | PathUse::None => {}
             }
         }
         nodes.prefetch_absent(mem, &new_keys);
@@ -254,17 +254,17 @@ impl TreeState {
             }
         }
 
-        let mut parents = SmallVec::<(u32, &str), GROUP_CHANGES>::new();
+        let mut parents = SmallVec::<(u32, usize), GROUP_CHANGES>::new();
         parents.extend(with_parent.iter().filter_map(|path| {
-            let number = self.parent_numbers.guess(path.parent)?;
-            Some((number, path.name()))
+            let number = self.parent_numbers.guess(path.parent_hash)?;
+            Some((number, path.name_bytes()))
         }));
         nodes.prefetch_records(mem, parents.iter().map(|(number, _)| *number));
 
-        for (number, name) in parents {
+        for (number, name_bytes) in parents {
             let record = self.record(number);
             mem.prefetch(record.node, NODE_LINES);
-            record.children.prefetch_for(mem, name);
+            record.children.prefetch_for(mem, name_bytes);
         }
         for group in updated.chunks(TOGETHER) {
             nodes.prefetch_lineages(mem, group);
@@ -294,7 +294,7 @@ mod tests {
         for txn in batch.txns() {
             state.apply(txn, &mut Default::default(), Default::default());
         }
-        assert!(state.prefetch().is_some());
+        assert!(state.is_worth_prefetching());
         for count in [0, 1, TOGETHER, TOGETHER + 1, 3 * TOGETHER - 1] {
             let paths = (0..count).map(|n| format!("/{n}/a"));
             assert!(state.prefetching(paths.clone(), String::as_str).eq(paths));

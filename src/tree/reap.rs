@@ -1,6 +1,6 @@
 //! Index of the containers and TTL nodes that the server may delete on its own.
 //!
-//! It holds only childless nodes, so finding the due ones never visits the others. Prepare checks
+//! It holds only childless nodes, so finding the due ones never visits the others. The leader checks
 //! age and emptiness again before deleting.
 
 use super::owner::NodeOwner;

@@ -5,13 +5,15 @@
 //! deletion depends only on the paths, never on memory layout, so every server fires events in the
 //! same order.
 
-use super::ChangePath;
+use super::AclId;
 use super::accounts::RemovedNode;
-use super::apply::{ChangeKind, NodeChange, TxnApplier};
+use super::apply::TxnApplier;
+use super::change::{ChangeKind, ChangedPath, NodeChange};
 use super::children::{ChildChange, ChildStat};
 use super::nodes::{NodeLocation, ROOT};
 use super::path::{self, HashedPath};
 use super::path_index::TOGETHER;
+use super::plan::ChangePath;
 use super::preconditions::{ApplyResult, HAS_CHILDREN, check_deletable};
 use super::quota::{self, PendingQuotaUsage};
 use super::records::Record;
@@ -19,7 +21,6 @@ use super::session::OwnedEphemeral;
 use super::totals::SubtreeTotals;
 use super::undo::ChangeRecord;
 use smallvec::SmallVec;
-use std::borrow::Cow;
 
 /// A node that is queued for deletion.
 struct PendingDelete {
@@ -38,8 +39,8 @@ enum DeleteProgress {
 
 /// A deletion in progress. It always records deleted nodes in the output's changes, and clears them
 /// at the end if they are not wanted.
-pub(super) struct Removal<'a, 's, 'o, 't> {
-    step: &'a mut TxnApplier<'s, 'o, 't>,
+pub(super) struct Removal<'a, 's, 'o> {
+    step: &'a mut TxnApplier<'s, 'o>,
     /// Stack of nodes to delete.
     pending: Vec<PendingDelete>,
     uncounted: PendingQuotaUsage,
@@ -48,8 +49,8 @@ pub(super) struct Removal<'a, 's, 'o, 't> {
     ends_session: bool,
 }
 
-impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
-    pub(super) fn new(step: &'a mut TxnApplier<'s, 'o, 't>) -> Self {
+impl<'a, 's, 'o> Removal<'a, 's, 'o> {
+    pub(super) fn new(step: &'a mut TxnApplier<'s, 'o>) -> Self {
         Removal {
             step,
             pending: Vec::new(),
@@ -60,7 +61,7 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     }
 
     /// Removes a node without children.
-    pub(super) fn node(&mut self, path: &ChangePath<'t>) -> ApplyResult<()> {
+    pub(super) fn node(&mut self, path: &ChangePath<'_>, shown: ChangedPath) -> ApplyResult<()> {
         let (location, parent) = self.find(path)?;
         let children = self.step.state.node(location.handle).child_stat();
         if children.count > 0 {
@@ -68,8 +69,8 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         }
 
         let record = self.step.state.record(parent);
-        let shown = Cow::Borrowed(path.node.path);
-        let removed = self.remove_found(path.node.hash, shown, location, children, &record);
+        let (removed, acls) = self.remove_found(path.node, location, children, &record);
+        self.report(shown, acls);
 
         let state = &mut *self.step.state;
         state.open_parent(parent, &record, path.parent);
@@ -214,20 +215,20 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         let node = self.step.state.node(location.handle);
         let children = node.child_stat();
         let parent = self.step.state.record(node.node().parent());
-        let hash = path::hash(&path);
-        let removed = self.remove_found(hash, Cow::Owned(path), location, children, &parent);
+        let (removed, acls) = self.remove_found(HashedPath::of(&path), location, children, &parent);
+        self.report(ChangedPath::Unnamed(path), acls);
         removed.totals
     }
 
+    /// Also returns the ACLs of the node and of its parent.
     #[inline(always)]
     fn remove_found(
         &mut self,
-        hash: u64,
-        path: Cow<'t, str>,
+        path: HashedPath<'_>,
         location: NodeLocation,
         children: ChildStat,
         parent: &Record,
-    ) -> RemovedNode {
+    ) -> (RemovedNode, [AclId; 2]) {
         let state = &mut *self.step.state;
         let node = state.node(location.handle);
         let acl = node.acl_id();
@@ -237,23 +238,27 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
             parent: parent.children.stat().into(),
         });
 
-        let removed = state.remove_node(HashedPath { path: &path, hash }, location, children);
+        let removed = state.remove_node(path, location, children);
         if let Some(owned) = removed.owned.filter(|_| !self.ends_session) {
             self.owned.push(owned);
         }
         state.count_later(
             &mut self.uncounted,
-            &path,
+            path.path,
             -1,
             -(removed.totals.data_bytes as i64),
         );
+        (removed, [acl, parent_acl])
+    }
+
+    #[inline(always)]
+    fn report(&mut self, path: ChangedPath, [acl, parent_acl]: [AclId; 2]) {
         self.step.out.changes.push(NodeChange {
             kind: ChangeKind::Deleted,
             path,
             acl,
             parent_acl,
         });
-        removed
     }
 
     /// Unlinks the last `siblings` deleted nodes from `parent`. `gone` totals them and their
@@ -274,12 +279,12 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         } else {
             above.path.len() + 1
         };
-        let names = siblings.iter().map(|sibling| &sibling.path[name_at..]);
+        let names = siblings.iter().map(|sibling| &unnamed(sibling)[name_at..]);
 
         let record = state.record(parent);
         state.open_parent(parent, &record, above);
         state.remove_children((parent, record), names, *zxid);
-        state.add_to_totals(parent, gone.negated(), path::levels(&siblings[0].path));
+        state.add_to_totals(parent, gone.negated(), path::levels(unnamed(&siblings[0])));
     }
 
     #[inline(always)]
@@ -292,5 +297,12 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         if !self.step.want.paths {
             self.step.out.changes.clear();
         }
+    }
+}
+
+fn unnamed(deleted: &NodeChange) -> &str {
+    match &deleted.path {
+        ChangedPath::Unnamed(path) => path,
+        ChangedPath::Named { .. } => unreachable!("only a single node is deleted by name"),
     }
 }

@@ -111,10 +111,9 @@ impl TreeState {
     pub fn take_on(&mut self, made: Result<TreeState, SnapshotLoadError>, zxid: Zxid) -> OpResult {
         match made {
             Ok(state) => {
-                *self = TreeState {
-                    admissions: std::mem::take(&mut self.admissions),
-                    ..state
-                };
+                let admissions = self.view.admissions.clone();
+                *self = state;
+                self.view.admissions = admissions;
                 OpResult::Checked
             }
             Err(_) => {

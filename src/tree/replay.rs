@@ -1,17 +1,17 @@
 //! Applies logged batches, without responses or watch events.
 
-use super::prefetch::TxnPrefetcher;
+use super::prefetch::TxnPlanner;
 use super::{ApplyOptions, ApplyOutput, TreeState};
 use falconer_wire::batch::Batch;
 
 impl TreeState {
     /// Applies the next batch of the log without producing responses or watch events.
     pub fn replay(&mut self, batch: &Batch) {
-        let mut ahead = TxnPrefetcher::new(batch.txns().map(|txn| txn.changes()));
+        let mut ahead = TxnPlanner::new(batch.txns().map(|txn| txn.changes()));
         let mut output = ApplyOutput::default();
         for txn in batch.txns() {
-            let paths = ahead.step(self);
-            self.apply_unsettled(txn, paths, &mut output, ApplyOptions::default());
+            let plans = ahead.step(self);
+            self.apply_unsettled(txn, plans, &mut output, ApplyOptions::default());
         }
         self.settle();
     }

@@ -5,7 +5,7 @@
 
 use super::heap::{Heap, HeapHandle, HeapRef};
 use super::ordered::HeapBTree;
-use falconer_wire::txn::{ArchivedOrigin, Origin};
+use falconer_wire::txn::Origin;
 
 const WORDS: usize = 8;
 
@@ -33,6 +33,21 @@ impl SessionRecord {
             nodes: HeapBTree::default(),
             node_count: 0,
             weight: 0,
+        }
+    }
+
+    pub(super) fn has_terms_of(&self, other: &SessionRecord) -> bool {
+        let terms = |session: &SessionRecord| (session.timeout_ms, session.password, session.owner);
+        terms(self) == terms(other)
+    }
+
+    /// Returns `other` with the nodes of this session.
+    pub(super) fn with_terms_of(self, other: &SessionRecord) -> SessionRecord {
+        SessionRecord {
+            timeout_ms: other.timeout_ms,
+            password: other.password,
+            owner: other.owner,
+            ..self
         }
     }
 
@@ -234,14 +249,4 @@ pub(super) struct OwnedEphemeral {
     pub session: i64,
     pub number: u32,
     pub weight: u32,
-}
-
-pub(super) fn native(origin: &ArchivedOrigin) -> Origin {
-    Origin {
-        conn: origin.conn.to_native(),
-        sequence: origin.sequence.to_native(),
-        boot: origin.boot.to_native(),
-        server: origin.server.to_native(),
-        shard: origin.shard.to_native(),
-    }
 }

@@ -209,8 +209,9 @@ impl TreeState {
         }
     }
 
-    /// Writes all deferred changes to the records.
-    pub(super) fn write_totals(&mut self) {
+    /// Writes all deferred changes to the records. Call before reading totals from the state, which
+    /// would otherwise sum the same changes again after each further one.
+    pub fn write_totals(&mut self) {
         let TreeState {
             totals_writer: writer,
             view,

@@ -2,11 +2,11 @@
 //! [`TreeView`] is immutable and can be read on any thread.
 
 use super::acl::AclLists;
-use super::block::{NONE, NodeBlock};
+use super::block::{NONE, NodeBlock, NodeHeader};
 use super::children::ChildStat;
 use super::heap::{HeapHandle, HeapReader};
 use super::nodes::NodeStore;
-use super::owner::NodeOwner;
+use super::owner::is_session;
 use super::path::HashedPath;
 use super::path_index::TOGETHER;
 use super::records::Record;
@@ -18,6 +18,7 @@ use falconer_wire::record::{Acl, Stat};
 use falconer_wire::text;
 use falconer_wire::zxid::Zxid;
 use smallvec::SmallVec;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The version of `/zookeeper/config` when it holds the membership. No client write can set this
@@ -50,6 +51,9 @@ pub struct TreeView {
     pub(super) root: TreeRoot,
     pub(super) totals: DeferredTotals,
     pub(super) pinned: super::pinned::PinnedVersions,
+    /// By server id: the disk that was admitted last, and the zxid of its first admission.
+    /// Snapshots do not include this.
+    pub(super) admissions: Arc<BTreeMap<u16, (u128, Zxid)>>,
     pub(super) largest_object_bytes: usize,
 }
 
@@ -76,21 +80,6 @@ impl TreeView {
         self.root
             .nodes
             .find(self.reader.mem(), path)
-            .map(|location| self.node(location.handle))
-    }
-
-    /// Like [`TreeView::find`]. `hash` is the path's xxh3 hash with `seed`, which saves hashing it
-    /// again if the tree has the same seed.
-    #[inline]
-    pub fn find_hashed(&self, path: &str, seed: u64, hash: u64) -> Option<NodeRef<'_>> {
-        let key = if seed == self.root.nodes.seed() {
-            hash
-        } else {
-            self.root.nodes.key(path)
-        };
-        self.root
-            .nodes
-            .find_keyed(self.reader.mem(), path, key)
             .map(|location| self.node(location.handle))
     }
 
@@ -144,6 +133,14 @@ impl TreeView {
         after: Option<i64>,
     ) -> impl Iterator<Item = (i64, SessionRecord)> {
         self.root.sessions.iter(self.reader.mem(), after)
+    }
+
+    /// The latest admission of each server since the snapshot that this state was loaded from:
+    /// server id, disk id and zxid.
+    pub fn admissions(&self) -> impl Iterator<Item = (u16, u128, Zxid)> {
+        self.admissions
+            .iter()
+            .map(|(server, (disk, zxid))| (*server, *disk, *zxid))
     }
 
     pub fn session_count(&self) -> usize {
@@ -292,6 +289,32 @@ impl TreeView {
     }
 }
 
+impl NodeHeader {
+    /// Returns the node's Stat, with ZooKeeper's cversion.
+    #[inline(always)]
+    pub(super) fn stat(&self, children: ChildStat, data_bytes: u32) -> Stat {
+        Stat {
+            czxid: self.czxid.into(),
+            mzxid: self.mzxid.into(),
+            ctime: self.ctime_ms,
+            mtime: self.mtime_ms,
+            version: self.version,
+            cversion: (children.creates as i32)
+                .wrapping_mul(2)
+                .wrapping_sub(children.count as i32),
+            aversion: self.aversion,
+            ephemeral_owner: if is_session(self.owner) {
+                self.owner
+            } else {
+                0
+            },
+            data_length: data_bytes as i32,
+            num_children: children.count as i32,
+            pzxid: children.pzxid.into(),
+        }
+    }
+}
+
 /// Decodes a key of a session's node set into a node number.
 pub(super) fn number(key: &[u8]) -> u32 {
     u32::from_be_bytes(key.try_into().expect("four bytes"))
@@ -354,25 +377,7 @@ impl<'a> NodeRef<'a> {
     pub fn stat_with_internals(&self) -> (Stat, u32, i64) {
         let node = self.node.fields();
         let children = self.child_stat();
-        let stat = Stat {
-            czxid: node.czxid.into(),
-            mzxid: node.mzxid.into(),
-            ctime: node.ctime_ms,
-            mtime: node.mtime_ms,
-            version: node.version,
-            cversion: (children.creates as i32)
-                .wrapping_mul(2)
-                .wrapping_sub(children.count as i32),
-            aversion: node.aversion,
-            ephemeral_owner: if let NodeOwner::Session(id) = NodeOwner::of(node.owner) {
-                id
-            } else {
-                0
-            },
-            data_length: self.node.data_bytes() as i32,
-            num_children: children.count as i32,
-            pzxid: children.pzxid.into(),
-        };
+        let stat = node.stat(children, self.node.data_bytes());
         (stat, children.creates, node.owner)
     }
 
@@ -425,7 +430,7 @@ impl<'a> NodeRef<'a> {
         self.data_bytes() as u64 + self.bytes_below()
     }
 
-    /// Returns the raw owner field, which [`NodeOwner::of`] decodes.
+    /// Returns the raw owner field, which [`crate::owner::NodeOwner::of`] decodes.
     pub fn owner(&self) -> i64 {
         self.node.owner()
     }
@@ -447,16 +452,6 @@ impl<'a> NodeRef<'a> {
     #[inline]
     pub fn pzxid(&self) -> Zxid {
         self.child_stat().pzxid
-    }
-
-    /// Returns the creation time in milliseconds since the Unix epoch.
-    pub(crate) fn ctime_ms(&self) -> i64 {
-        self.node.fields().ctime_ms
-    }
-
-    /// Returns the time of the last data change in milliseconds since the Unix epoch.
-    pub(crate) fn mtime_ms(&self) -> i64 {
-        self.node.fields().mtime_ms
     }
 
     fn names(&self, after: Option<&str>) -> impl Iterator<Item = &'a str> + use<'a> {
@@ -533,13 +528,8 @@ impl<'a> NodeRef<'a> {
     /// Returns the stat's contribution to the digest.
     #[inline]
     pub(super) fn stat_item(&self, path: HashedPath<'_>) -> u128 {
-        self.unhashed_stat(path.hash, self.child_stat()).hash()
-    }
-
-    #[inline(always)]
-    pub(super) fn unhashed_stat(&self, path_hash: u64, children: ChildStat) -> digest::StatItem {
         let acl = self.view.acls.hash(self.acl_id());
-        digest::StatItem::new(path_hash, &self.node.fields(), children, acl)
+        digest::StatItem::new(path.hash, &self.node.fields(), self.child_stat(), acl).hash()
     }
 
     /// Returns the data's contribution to the digest.
@@ -705,6 +695,7 @@ mod tests {
             root: held.root,
             totals: Default::default(),
             pinned: held.pinned.clone(),
+            admissions: Default::default(),
             largest_object_bytes: 0,
         };
         let look = |view: &TreeView| {

@@ -1,4 +1,4 @@
-//! Serialization of transactions, which are written once by prepare and then read in place.
+//! Serialization of transactions, which are written once by the leader and then read in place.
 //!
 //! This is the only module that uses rkyv's unchecked access. It is sound because every transaction
 //! was either serialized by this process or validated by [`check`] on entry.

@@ -15,6 +15,7 @@
 use crate::aligned::AlignedBuf;
 use crate::archived::{self, ArchiveScratch};
 use crate::limits::{BATCH_BYTES_POOLED, BATCH_TXNS_MAX, BLOCK_BYTES, TXN_BYTES_MAX};
+use crate::prefetch;
 use crate::txn::{ArchivedOp, ArchivedTxn, Change, Op, Txn};
 use crate::zxid::Zxid;
 use std::ops::Range;
@@ -30,6 +31,8 @@ pub(crate) const BODY_START: usize = LOCAL_HEADER_BYTES + HEADER_BYTES;
 const CHAIN_FIELD: Range<usize> = LOCAL_HEADER_BYTES + 80..LOCAL_HEADER_BYTES + 96;
 /// The place of the salt in the buffer: see [`BatchBuilder::set_salt`].
 const SALT_FIELD: Range<usize> = LOCAL_HEADER_BYTES + 96..LOCAL_HEADER_BYTES + 112;
+/// How far a builder prefetches beyond its last transaction.
+const PREFETCH_AHEAD_BYTES: usize = 1024;
 /// "FBAT", little endian.
 pub const MAGIC: u32 = u32::from_le_bytes(*b"FBAT");
 /// The only batch format that this code reads and writes.
@@ -245,15 +248,24 @@ impl BatchBuilder {
         }
     }
 
+    /// Returns whether a transaction of this size fits. An empty builder grows as needed.
+    pub fn has_room_for(&self, bytes: usize) -> bool {
+        let table_bytes = (self.offsets.len() + 2) * 8;
+        let fits = self.end + bytes + table_bytes <= self.buf.len();
+        self.is_empty() || (fits && self.offsets.len() < BATCH_TXNS_MAX)
+    }
+
+    /// Returns the last transaction, and the start of what will be [`Batch::bytes`].
+    #[inline]
+    pub fn last(&self) -> (&ArchivedTxn<'_>, &[u8]) {
+        let (start, end) = *self.offsets.last().expect("a transaction was pushed");
+        let txn = archived::access(&self.buf[start as usize..end as usize]);
+        (txn, &self.buf[LOCAL_HEADER_BYTES..end as usize])
+    }
+
     /// Makes the chain hash of the open batch, and so of all later ones, depend on `salt`.
     pub fn set_salt(&mut self, salt: u128) {
         self.salt = salt;
-    }
-
-    /// Discards the open batch, after the server that proposed it has lost leadership.
-    pub fn clear(&mut self) {
-        self.offsets.clear();
-        self.end = BODY_START;
     }
 
     fn accept(&mut self, zxid: Zxid, len: usize) {
@@ -264,6 +276,15 @@ impl BatchBuilder {
         self.offsets
             .push((self.end as u32, (self.end + len) as u32));
         self.end = (self.end + len).next_multiple_of(8);
+
+        // The buffer was last read by the disk and by other cores. A store that misses would hold up
+        // every later load that depends on an earlier store.
+        let ahead = self
+            .buf
+            .as_ptr()
+            .wrapping_add(self.end + PREFETCH_AHEAD_BYTES);
+        let lines = len.min(PREFETCH_AHEAD_BYTES) / prefetch::LINE_BYTES + 1;
+        prefetch::lines_for_write(ahead, lines);
     }
 
     /// Closes the batch. `buffer` becomes the builder's next buffer.
@@ -284,7 +305,7 @@ impl BatchBuilder {
     }
 
     /// Closes the batch in `buffer`, which must hold [`BatchBuilder::frame_bytes`]. The builder
-    /// keeps its own buffer, unless that has grown for a transaction that was then discarded.
+    /// keeps its own buffer.
     pub fn close_into(
         &mut self,
         cluster: u128,
@@ -293,9 +314,6 @@ impl BatchBuilder {
         mut buffer: AlignedBuf,
     ) -> Batch {
         buffer[..self.end].copy_from_slice(&self.buf[..self.end]);
-        if self.buf.len() > BATCH_BYTES_POOLED {
-            self.buf = AlignedBuf::with_capacity(BATCH_BYTES_POOLED);
-        }
         self.seal(cluster, committed, prev_chain, buffer)
     }
 
@@ -549,18 +567,6 @@ mod tests {
             assert_eq!(&batch.into_buffer()[..], close(&mut moved).frame());
             assert!(copied.is_empty());
         }
-    }
-
-    #[test]
-    fn a_discarded_large_transaction_does_not_enlarge_later_batches() {
-        let mut builder = BatchBuilder::default();
-        let large = vec![7; BATCH_BYTES_POOLED];
-        builder.push(&txn(Zxid::new(1, 1), &large)).unwrap();
-        builder.clear();
-        builder.push(&txn(Zxid::new(2, 0), b"small")).unwrap();
-        builder.close_into(9, Zxid::ZERO, 77, AlignedBuf::with_capacity(BLOCK_BYTES));
-        builder.push(&txn(Zxid::new(2, 1), b"small")).unwrap();
-        assert_eq!(builder.push(&txn(Zxid::new(2, 2), &large)), Err(BatchFull));
     }
 
     #[test]

@@ -21,6 +21,7 @@ pub mod marks;
 pub mod members;
 pub mod operation;
 pub mod path;
+pub mod positions;
 pub mod prefetch;
 pub mod random;
 pub mod raw_batch;

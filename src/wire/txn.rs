@@ -1,4 +1,4 @@
-//! Transactions: produced by prepare, ordered by the log and applied by every server.
+//! Transactions: made by the leader, logged, and applied by every server.
 //!
 //! Each is one rkyv archive (little-endian, aligned, 32-bit pointers), serialized into the open
 //! batch directly from the request's bytes. Versions, names and owners are final results, so
@@ -53,11 +53,24 @@ impl Origin {
     }
 }
 
+impl ArchivedOrigin {
+    #[inline]
+    pub fn to_native(&self) -> Origin {
+        Origin {
+            conn: self.conn.to_native(),
+            sequence: self.sequence.to_native(),
+            boot: self.boot.to_native(),
+            server: self.server.to_native(),
+            shard: self.shard.to_native(),
+        }
+    }
+}
+
 /// One entry of the ordered history.
 #[derive(Archive, Serialize, Debug)]
 pub struct Txn<'a> {
     pub zxid: Zxid,
-    /// The leader's wall clock at prepare time, in milliseconds since the Unix epoch. The only
+    /// The leader's wall clock when it ordered the request, in milliseconds since the Unix epoch. The only
     /// source of ctime and mtime.
     pub time_ms: i64,
     /// The requesting session, or 0 for the server itself.
@@ -256,6 +269,20 @@ impl Op<'_> {
 }
 
 impl ArchivedChange<'_> {
+    /// Returns the path, which is empty if the change has none.
+    #[inline]
+    pub fn path(&self) -> &str {
+        match self {
+            ArchivedChange::Create { path, .. }
+            | ArchivedChange::Delete { path, .. }
+            | ArchivedChange::SetData { path, .. }
+            | ArchivedChange::SetAcl { path, .. }
+            | ArchivedChange::DeleteTree { path, .. }
+            | ArchivedChange::CreateSkipped { path } => path,
+            ArchivedChange::Check | ArchivedChange::DeleteSkipped => "",
+        }
+    }
+
     /// Whether this is the change of [`Op::start_counting_sets`].
     #[inline]
     pub fn starts_counting_sets(&self) -> bool {

@@ -425,7 +425,7 @@ impl Zab {
     }
 
     /// Reports a new local snapshot or the removal of old log segments.
-    pub fn log_kept(&mut self, base: LogPosition, snapshot: Option<SnapshotPointer>) {
+    pub fn on_log_retained(&mut self, base: LogPosition, snapshot: Option<SnapshotPointer>) {
         self.cx.log.trim(base);
         self.cx.snapshot = snapshot;
     }

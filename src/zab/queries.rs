@@ -235,7 +235,7 @@ impl Zab {
 
     /// Whether a leadership transfer is in flight. The caller stops proposing and calls
     /// [`Zab::complete_transfer`] once all proposals are committed.
-    pub fn is_yielding(&self) -> bool {
+    pub fn is_transferring(&self) -> bool {
         self.role.leader().is_some_and(LeaderState::is_transferring)
     }
 

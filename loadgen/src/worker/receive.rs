@@ -45,10 +45,14 @@ impl<W: Workload> Worker<W> {
         };
         let count = match stream.read_available(&mut self.scratch) {
             Ok(0) => {
-                let result = link.session.on_end_of_input();
-                return result
-                    .or_else(|broken| self.on_disconnect(index, broken.into()))
-                    .map(|()| 0);
+                let was_closed = link.session.is_closed();
+                if let Err(broken) = link.session.on_end_of_input() {
+                    return self.on_disconnect(index, broken.into()).map(|()| 0);
+                }
+                if !was_closed {
+                    self.on_session_closed(index, now_ns())?;
+                }
+                return Ok(0);
             }
             Ok(count) => count,
             Err(error)
@@ -65,14 +69,23 @@ impl<W: Workload> Worker<W> {
             Err(broken) => return self.on_disconnect(index, broken.into()).map(|()| 0),
         }
         self.finished |= self.meter.is_full();
-        if std::mem::take(&mut self.links[index].just_closed) {
-            if self.settings.storm && self.run_phase != RunPhase::Drain && !self.finished {
-                return self.reopen(index, now_ns).map(|()| 0);
-            }
-            self.closed += 1;
+        let is_closed = std::mem::take(&mut self.links[index].just_closed);
+        if is_closed && self.on_session_closed(index, now_ns)? {
+            return Ok(0);
         }
         self.after_replies(index, now_ns);
         Ok(count)
+    }
+
+    /// Returns whether the link has been reopened with a new session.
+    fn on_session_closed(&mut self, index: usize, now_ns: u64) -> Result<bool, WorkerError> {
+        let reopens = self.settings.storm && self.run_phase != RunPhase::Drain && !self.finished;
+        if reopens {
+            self.reopen(index, now_ns)?;
+        } else {
+            self.closed += 1;
+        }
+        Ok(reopens)
     }
 
     /// Passes the input to the session, and its messages to the workload.

@@ -186,8 +186,8 @@ fn key(id: &AuthId) -> (&str, &str) {
 const UNCACHED_ACL_ENTRIES_MAX: usize = 8;
 
 /// Caches the results for long ACLs during one request, so that a thousand operations on nodes with
-/// the same ACL evaluate it once. ACLs are keyed by memory address: the `TreeState` does not change
-/// during a request, and ACLs proposed in a multi live until it ends.
+/// the same ACL evaluate it once. ACLs are keyed by memory address: the `TreeState` frees
+/// none during a request.
 #[derive(Default)]
 pub(crate) struct AclResultCache {
     /// Created on first use, because even an empty map takes time to drop.

@@ -246,7 +246,7 @@ impl<D: Disk> FeedArchive<D> {
                     None if read.watermark_of.is_some() => break ArchiveOutcome::Watermark(None),
                     None => break ArchiveOutcome::Failed(FeedError::TooOld { oldest }),
                     // A quorum can commit a batch before it is durable here.
-                    Some(_) if state.is_backfilling || oldest > source.log.durable().zxid => {
+                    Some(_) if state.is_backfilling || oldest > source.log.durable().zxid() => {
                         break ArchiveOutcome::NotYet;
                     }
                     Some(start) => {

@@ -148,7 +148,7 @@ impl Backfill {
         if self.start == Zxid::ZERO && source.starts_empty() {
             let tree = TreeState::with_seed(false, source.hash_seed);
             return self
-                .check_memory(tree.memory_bytes() as u64, host)
+                .check_memory(tree.memory().total_bytes as u64, host)
                 .map(|()| (tree, source.log_base));
         }
         let name = snapshot::file_name(self.start);
@@ -214,7 +214,9 @@ impl Backfill {
                 }
                 pending.clear();
                 pending_bytes = 0;
-                failure = self.check_memory(tree.memory_bytes() as u64, host).err();
+                failure = self
+                    .check_memory(tree.memory().total_bytes as u64, host)
+                    .err();
             }
             failure.is_none() && !is_last
         });

@@ -118,41 +118,37 @@ impl ChangeBatch {
         }
     }
 
-    /// Creates the record of `batch`, which follows zxid `after`, without any changes.
-    fn empty(batch: &Batch, after: Zxid) -> ChangeBatch {
-        let header = batch.header();
-        let start = feed_position(
-            header.cluster,
-            LogPosition {
-                zxid: after,
-                chain: header.prev_chain,
-            },
-        );
+    /// Creates a record with memory for a batch of about this size.
+    pub(super) fn with_capacity(txns: usize, batch_bytes: usize) -> ChangeBatch {
         ChangeBatch {
-            start,
-            first_zxid: header.first_zxid,
-            end: feed_position(header.cluster, batch.position()),
+            changes: Vec::with_capacity(txns),
+            encoded: Vec::with_capacity(2 * batch_bytes),
             ..ChangeBatch::default()
         }
     }
 
-    /// Like [`ChangeBatch::empty`], with memory for the changes of a typical batch.
-    pub(super) fn with_capacity(batch: &Batch, after: Zxid) -> ChangeBatch {
-        let changes = Vec::with_capacity(batch.header().count as usize);
-        let encoded = Vec::with_capacity(2 * batch.bytes().len());
+    /// Makes this the record of `batch`, which follows zxid `after`.
+    pub(super) fn of_batch(self, batch: &Batch, after: Zxid) -> ChangeBatch {
+        let header = batch.header();
+        let start = LogPosition {
+            zxid: after,
+            chain: header.prev_chain,
+        };
         ChangeBatch {
-            changes,
-            encoded,
-            ..ChangeBatch::empty(batch, after)
+            start: feed_position(header.cluster, start),
+            first_zxid: header.first_zxid,
+            end: feed_position(header.cluster, batch.position()),
+            ..self
         }
     }
 
     /// Creates the record of a batch that has replaced the tree, unless `result` is an error.
     pub(crate) fn replacement(batch: &Batch, after: Zxid, result: OpResult) -> ChangeBatch {
-        ChangeBatch {
+        let record = ChangeBatch {
             is_restore: result == OpResult::Checked,
-            ..ChangeBatch::empty(batch, after)
-        }
+            ..ChangeBatch::default()
+        };
+        record.of_batch(batch, after)
     }
 
     /// Returns the position before the transaction `zxid` of this batch.

@@ -14,14 +14,14 @@ use super::batch::{AclIndex, ChangeBatch, NodeState, SHARED_DATA_BYTES_MIN};
 use falconer_tree::owner::NodeOwner;
 use falconer_tree::replacement::PARTS;
 use falconer_tree::{
-    AclId, ApplyOptions, ApplyOutput, ChangeKind, ChangePath, NodeRef, OpResult, TreeState,
-    TreeView, TxnPrefetcher, path,
+    AclId, ApplyOptions, ApplyOutput, ChangeKind, ChangedPath, NodeRef, OpResult, PathPlan,
+    TreeState, TreeView, TxnPlanner, path,
 };
 use falconer_wire::batch::Batch;
 use falconer_wire::feed::FeedChangeKind;
 use falconer_wire::record::{Acl, Stat};
 use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn, Origin};
-use std::borrow::Cow;
+use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
@@ -44,6 +44,7 @@ fn long_path_digest(path: &str) -> Option<String> {
 
 /// Returns whether the transaction is a feed mark or a delivery mark. Both show that the ensemble
 /// has a reader of past changes.
+#[inline]
 pub(crate) fn is_mark(txn: &ArchivedTxn<'_>) -> bool {
     txn.origin.sequence == Origin::NO_REQUEST
         && matches!(txn.op, ArchivedOp::Multi(_) | ArchivedOp::MultiError { .. })
@@ -127,6 +128,8 @@ impl SavedNodes {
 /// Builds a [`ChangeBatch`].
 pub(crate) struct ChangeRecorder {
     batch: ChangeBatch,
+    /// The last transaction before the batch.
+    after: Zxid,
     /// The batch's ACLs by address. The batch holds them, so no address is reused.
     acl_indexes: BTreeMap<usize, AclIndex>,
     saved: SavedNodes,
@@ -140,10 +143,16 @@ pub(crate) struct ChangeRecorder {
 }
 
 impl ChangeRecorder {
-    /// `tree`: the state before the batch.
-    pub(crate) fn new(tree: &TreeView, batch: &Batch, copy_bytes_max: usize) -> ChangeRecorder {
+    /// `tree`: the state before the batch. `txns` and `batch_bytes` are estimates of its size.
+    pub(crate) fn new(
+        tree: &TreeView,
+        txns: usize,
+        batch_bytes: usize,
+        copy_bytes_max: usize,
+    ) -> ChangeRecorder {
         ChangeRecorder {
-            batch: ChangeBatch::with_capacity(batch, tree.applied()),
+            batch: ChangeBatch::with_capacity(txns, batch_bytes),
+            after: tree.applied(),
             acl_indexes: BTreeMap::new(),
             saved: SavedNodes::default(),
             copied_bytes: 0,
@@ -159,15 +168,20 @@ impl ChangeRecorder {
         batch: &Batch,
         copy_bytes_max: usize,
     ) -> ChangeBatch {
-        let mut recorder = ChangeRecorder::new(tree, batch, copy_bytes_max);
+        let mut recorder = ChangeRecorder::new(
+            tree,
+            batch.txns().len(),
+            batch.bytes().len(),
+            copy_bytes_max,
+        );
         let mut applied = ApplyOutput::default();
-        let mut ahead = TxnPrefetcher::new(batch.txns().map(|txn| txn.changes()));
+        let mut ahead = TxnPlanner::new(batch.txns().map(|txn| txn.changes()));
         for txn in batch.txns() {
-            let paths = ahead.step(tree);
-            recorder.apply(tree, txn, paths, &mut applied);
+            let plans = ahead.step(tree);
+            recorder.apply(tree, txn, plans, &mut applied);
         }
         tree.settle();
-        recorder.finish()
+        recorder.finish(batch)
     }
 
     /// Applies the next transaction of the batch and records its changes. Fills `applied` with both
@@ -177,8 +191,8 @@ impl ChangeRecorder {
         &mut self,
         tree: &mut TreeState,
         txn: &'t ArchivedTxn<'t>,
-        paths: &mut [ChangePath<'t>],
-        applied: &mut ApplyOutput<'t>,
+        plans: &mut [PathPlan],
+        applied: &mut ApplyOutput,
     ) {
         const OPTIONS: ApplyOptions = ApplyOptions {
             results: true,
@@ -190,21 +204,23 @@ impl ChangeRecorder {
             ArchivedOp::Change(write @ ArchivedChange::Create { .. }) => {
                 (write, FeedChangeKind::Created)
             }
-            ArchivedOp::Change(write @ ArchivedChange::SetData { .. }) if let [path] = paths => {
+            ArchivedOp::Change(write @ ArchivedChange::SetData { path, .. })
+                if let [plan] = plans =>
+            {
                 self.push_previous(
-                    tree.find_changed(path)
+                    tree.find_planned(path, plan)
                         .map(|node| (node.data(), node.stat())),
                 );
                 (write, FeedChangeKind::DataChanged)
             }
             _ => {
                 self.before_txn(tree, txn);
-                tree.apply_unsettled(txn, paths, applied, OPTIONS);
+                tree.apply_unsettled(txn, plans, applied, OPTIONS);
                 self.after_txn(tree, txn, applied);
                 return self.move_long_paths(applied);
             }
         };
-        tree.apply_unsettled(txn, paths, applied, OPTIONS);
+        tree.apply_unsettled(txn, plans, applied, OPTIONS);
         debug_assert!(
             applied.changes.len() <= 1,
             "a create or setData changes one node"
@@ -212,7 +228,7 @@ impl ChangeRecorder {
         let Some(change) = applied
             .changes
             .first()
-            .filter(|change| is_reported(&change.path))
+            .filter(|_| is_reported(write.path()))
         else {
             return self.batch.discard_previous();
         };
@@ -223,16 +239,31 @@ impl ChangeRecorder {
         self.batch.push(
             txn,
             kind,
-            &change.path,
+            write.path(),
             written_by(txn, write, &applied.results[0]),
             acls,
         );
     }
 
-    fn move_long_paths(&mut self, applied: &mut ApplyOutput<'_>) {
+    /// Like [`ChangeRecorder::apply`], for a transaction that has taken the tree from `before` to
+    /// `after` with this output.
+    pub(crate) fn record_applied(
+        &mut self,
+        before: &TreeView,
+        after: &TreeView,
+        txn: &ArchivedTxn<'_>,
+        applied: &mut ApplyOutput,
+    ) {
+        self.before_txn(before, txn);
+        self.after_txn(after, txn, applied);
+        self.move_long_paths(applied);
+    }
+
+    fn move_long_paths(&mut self, applied: &mut ApplyOutput) {
         for &(index, number) in &self.moved_paths {
-            let path = std::mem::take(applied.changes[index].path.to_mut());
-            self.batch.complete_deletion(number, &path);
+            if let ChangedPath::Unnamed(path) = &mut applied.changes[index].path {
+                self.batch.complete_deletion(number, &std::mem::take(path));
+            }
         }
     }
 
@@ -300,7 +331,7 @@ impl ChangeRecorder {
         self.saved.save(path, node, acl);
     }
 
-    fn after_txn(&mut self, tree: &TreeView, txn: &ArchivedTxn<'_>, applied: &ApplyOutput<'_>) {
+    fn after_txn(&mut self, tree: &TreeView, txn: &ArchivedTxn<'_>, applied: &ApplyOutput) {
         let saved = std::mem::take(&mut self.saved);
         let current = |path: &str| tree.find(path).map(|node| (node.data(), node.stat()));
         // A multi may change a node again, so the tree does not show the result of each change.
@@ -313,23 +344,24 @@ impl ChangeRecorder {
         // A saved Stat does not count the children that the same multi has created.
         let mut restricted_parents = BTreeSet::new();
         for (index, change) in applied.changes.iter().enumerate() {
+            let changed = change.path.in_txn(txn);
             let (kind, node) = match change.kind {
                 ChangeKind::Created => (FeedChangeKind::Created, written.next()),
                 // A reconfiguration sets data without being a setData.
                 ChangeKind::DataChanged => (
                     FeedChangeKind::DataChanged,
-                    written.next().or_else(|| current(&change.path)),
+                    written.next().or_else(|| current(changed)),
                 ),
                 ChangeKind::Deleted => (FeedChangeKind::Deleted, None),
             };
-            if !is_reported(&change.path) {
+            if !is_reported(changed) {
                 continue;
             }
             let mut previous = None;
             let mut stat = None;
             if change.kind != ChangeKind::Created {
-                let in_txn = rewritten.get(&*change.path).copied();
-                let before = saved.find(&change.path);
+                let in_txn = rewritten.get(changed).copied();
+                let before = saved.find(changed);
                 previous = in_txn.or_else(|| saved.state(before?));
                 stat = in_txn
                     .map(|(_, stat)| stat)
@@ -340,21 +372,19 @@ impl ChangeRecorder {
                 self.index_of(tree, change.parent_acl),
             );
             self.push_previous(previous);
-            let is_long_and_unnamed =
-                matches!(&change.path, Cow::Owned(path) if path.len() >= LONG_PATH_BYTES_MIN);
+            let is_long_and_unnamed = matches!(change.path, ChangedPath::Unnamed(_))
+                && changed.len() >= LONG_PATH_BYTES_MIN;
             if change.kind == ChangeKind::Deleted && is_long_and_unnamed {
-                let number = self.batch.push_detached_deletion(txn, &change.path, acls);
+                let number = self.batch.push_detached_deletion(txn, changed, acls);
                 self.moved_paths.push((index, number));
             } else {
-                self.batch.push(txn, kind, &change.path, node, acls);
+                self.batch.push(txn, kind, changed, node, acls);
             }
             if change.kind == ChangeKind::Created && !acls.1.is_open() {
-                restricted_parents.extend(path::parent(&change.path));
+                restricted_parents.extend(path::parent(changed));
             }
             let has_had_child = |stat: &Stat| {
-                stat.cversion != 0
-                    || stat.num_children > 0
-                    || restricted_parents.contains(&*change.path)
+                stat.cversion != 0 || stat.num_children > 0 || restricted_parents.contains(changed)
             };
             let is_protected =
                 |stat: &Stat| !acls.0.is_open() && (stat.aversion != 0 || has_had_child(stat));
@@ -368,9 +398,9 @@ impl ChangeRecorder {
             let later = &applied.changes[index + 1..];
             if let Some(node) = node.filter(|_| {
                 later.len() > SCANNED_CHANGES_MAX
-                    || later.iter().any(|later| later.path == change.path)
+                    || later.iter().any(|later| later.path.in_txn(txn) == changed)
             }) {
-                rewritten.insert(&change.path, node);
+                rewritten.insert(changed, node);
             }
         }
         for before in &saved.nodes {
@@ -408,8 +438,8 @@ impl ChangeRecorder {
         }
     }
 
-    pub(crate) fn finish(self) -> ChangeBatch {
-        self.batch
+    pub(crate) fn finish(self, batch: &Batch) -> ChangeBatch {
+        self.batch.of_batch(batch, self.after)
     }
 
     #[inline]

@@ -1,7 +1,8 @@
 //! A committed batch as delivered to the shards: its transactions, their results and the resulting
 //! view of the tree.
 //!
-//! The owner of the `TreeState` builds it once. It is immutable, and every shard reads it in place.
+//! The thread that has the `TreeState` builds it once (`outcomes`). It is immutable, and every shard
+//! reads it in place. On a leader it is an [`ExecutedBatch`] until it is committed.
 //!
 //! The changes that watches need are always included, because a shard can set watches before it
 //! applies the batch. A read queued between two writes of its connection must see the first and not
@@ -9,36 +10,80 @@
 //! compacted view of the unchanged tree.
 
 use super::audience::BatchAudience;
-use crate::feed::{ChangeBatch, ChangeRecorder, FeedHub, is_mark};
+use crate::feed::{ChangeBatch, FeedHub};
 use crate::watch::{ChangeSlots, FilterProbe};
 use falconer_tree::{
-    ApplyOptions, ApplyOutput, ChangeKind, ChangePath, NodeChange, OpResult, SessionRecord,
-    TreeState, TreeView, TxnPrefetcher, path,
+    ChangeKind, ChangedPath, NodeChange, OpResult, SessionRecord, TreeState, TreeView, path,
 };
-use falconer_wire::batch::Batch;
-use falconer_wire::prefetch;
+use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::record::Acl;
 use falconer_wire::text;
-use falconer_wire::txn::{ArchivedOp, ArchivedOrigin, ArchivedTxn, Origin};
+use falconer_wire::txn::{ArchivedTxn, Origin};
 use falconer_wire::zxid::Zxid;
-use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Enough for most multis, whose output would otherwise be reallocated several times per batch.
-const TXN_CHANGES_RESERVED: usize = 16;
+/// Whom the outcomes of transactions are for.
+#[derive(Clone, Default)]
+pub struct Recipients {
+    /// These identify the origins of this run of the server, which need results.
+    pub boot: u32,
+    pub server: u16,
+    pub feed: Arc<FeedHub>,
+}
+
+impl Recipients {
+    #[inline]
+    pub(super) fn is_own(&self, origin: &Origin) -> bool {
+        origin.boot == self.boot && origin.server == self.server
+    }
+}
+
+/// What a batch has done to the tree.
+pub(super) struct BatchOutcome {
+    pub steps: Vec<StoredTxnOutcome>,
+    /// The results of all transactions, concatenated; likewise `changes`.
+    pub results: Vec<OpResult>,
+    pub changes: Vec<CommittedChange>,
+    pub audience: BatchAudience,
+    pub view: Arc<TreeView>,
+    pub recorded: Option<Arc<ChangeBatch>>,
+}
+
+/// The outcome of a batch that may never be committed. It gives access to nothing.
+pub(crate) struct ExecutedBatch {
+    position: LogPosition,
+    outcome: BatchOutcome,
+}
+
+impl ExecutedBatch {
+    pub(super) fn new(position: LogPosition, outcome: BatchOutcome) -> ExecutedBatch {
+        ExecutedBatch { position, outcome }
+    }
+
+    pub(crate) fn is_of(&self, batch: &Batch) -> bool {
+        self.position == batch.position()
+    }
+
+    /// Releases the outcome, and passes it to the change feed. `batch` must be committed.
+    pub(crate) fn commit(self, batch: Arc<Batch>, recipients: &Recipients) -> CommittedBatch {
+        assert!(self.is_of(&batch), "the outcome is that of this batch");
+        if let Some(recorded) = &self.outcome.recorded {
+            recipients.feed.record(recorded);
+        }
+        CommittedBatch {
+            batch: Some(batch),
+            outcome: self.outcome,
+            times: None,
+        }
+    }
+}
 
 /// An applied batch and its results, shared by all shards.
 pub struct CommittedBatch {
     batch: Option<Arc<Batch>>,
-    steps: Vec<StoredTxnOutcome>,
-    /// The results of all transactions, concatenated; likewise `changes`.
-    results: Vec<OpResult>,
-    changes: Vec<CommittedChange>,
-    audience: BatchAudience,
-    view: Arc<TreeView>,
+    outcome: BatchOutcome,
     times: Option<BatchTimes>,
-    recorded: Option<Arc<ChangeBatch>>,
 }
 
 /// Timestamps of a batch on the event loop's clock; 0 for a stage not reached.
@@ -81,23 +126,23 @@ pub struct TxnOutcome<'a> {
     pub changes: &'a [CommittedChange],
     /// The session that the transaction attaches to a connection of this server.
     pub session: Option<&'a SessionRecord>,
-    /// See [`ApplyOutput::has_skipped`].
+    /// See [`falconer_tree::ApplyOutput::has_skipped`].
     pub has_skipped: bool,
 }
 
 /// The stored form of a [`TxnOutcome`].
-struct StoredTxnOutcome {
-    before: Option<Arc<TreeView>>,
-    results: Range<usize>,
-    changes: Range<usize>,
-    session: Option<Box<SessionRecord>>,
-    has_skipped: bool,
+pub(super) struct StoredTxnOutcome {
+    pub before: Option<Arc<TreeView>>,
+    pub results: Range<usize>,
+    pub changes: Range<usize>,
+    pub session: Option<Box<SessionRecord>>,
+    pub has_skipped: bool,
 }
 
 /// A change of one node. An ACL is `None` if it is open to everyone.
 pub struct CommittedChange {
     pub kind: ChangeKind,
-    path: StoredPath,
+    pub(super) path: StoredPath,
     /// Known for most changes, so that no thread reads their paths just to rule out watches.
     slots: Option<ChangeSlots>,
     /// The node's ACL, even if the node was deleted.
@@ -107,7 +152,7 @@ pub struct CommittedChange {
 }
 
 /// The location of a path. Most are a byte range of the batch.
-enum StoredPath {
+pub(super) enum StoredPath {
     InBatch(Range<usize>),
     Owned(Box<str>),
     /// The path of the change with this number in the change feed's record.
@@ -115,23 +160,23 @@ enum StoredPath {
 }
 
 impl CommittedChange {
-    #[inline]
-    fn of(
+    /// `batch_bytes` start where [`Batch::bytes`] do, and contain `txn`. An unnamed path moves out of
+    /// `changed`.
+    #[inline(always)]
+    pub(super) fn of(
         state: &TreeState,
-        batch: &Batch,
-        changed: NodeChange<'_>,
-        paths: &[ChangePath<'_>],
+        txn: &ArchivedTxn<'_>,
+        batch_bytes: &[u8],
+        changed: &mut NodeChange,
     ) -> CommittedChange {
-        let slots = paths
-            .iter()
-            .find_map(|path| path.hashes_of(&changed.path))
-            .map(ChangeSlots::of);
-        let path = match changed.path {
-            Cow::Borrowed(path) => {
-                let start = path.as_ptr() as usize - batch.bytes().as_ptr() as usize;
-                StoredPath::InBatch(start..start + path.len())
+        let (path, slots) = match &mut changed.path {
+            &mut ChangedPath::Named { index, hashes } => {
+                let path = txn.changes()[index as usize].path();
+                let start = path.as_ptr().addr() - batch_bytes.as_ptr().addr();
+                let range = start..start + path.len();
+                (StoredPath::InBatch(range), Some(ChangeSlots::of(hashes)))
             }
-            Cow::Owned(path) => StoredPath::Owned(path.into()),
+            ChangedPath::Unnamed(path) => (StoredPath::Owned(std::mem::take(path).into()), None),
         };
         CommittedChange {
             kind: changed.kind,
@@ -143,128 +188,14 @@ impl CommittedChange {
     }
 }
 
-/// Returns whether two requests to this process are adjacent on one connection, so that no read
-/// needs the tree between them.
-fn follows_directly(previous: &ArchivedOrigin, next: &ArchivedOrigin) -> bool {
-    let expected = ((previous.sequence.to_native() & Origin::REQUEST_NUMBERS) + 1)
-        | Origin::BEHIND_READS
-        | Origin::FOLLOWS_SUBMIT;
-    let is_request = |origin: &ArchivedOrigin| origin.sequence != Origin::NO_REQUEST;
-    (previous.shard, previous.conn) == (next.shard, next.conn)
-        && next.sequence == expected
-        && is_request(previous)
-        && is_request(next)
-}
-
 impl CommittedBatch {
-    /// Applies `batch`, which must be the next in the history. `boot` and `server` identify the
-    /// origins of this run.
-    pub fn new(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16) -> CommittedBatch {
-        CommittedBatch::apply(state, batch, boot, server, None)
-    }
-
-    /// Like [`CommittedBatch::new`]. Also passes the changes to `feed`, if that records them.
-    pub(crate) fn apply(
+    /// Applies `batch`, which must be committed and the next in the history.
+    pub fn new(
         state: &mut TreeState,
         batch: Arc<Batch>,
-        boot: u32,
-        server: u16,
-        feed: Option<&FeedHub>,
+        recipients: &Recipients,
     ) -> CommittedBatch {
-        let mut recorder = feed
-            .filter(|feed| feed.is_recording())
-            .map(|feed| ChangeRecorder::new(state, &batch, feed.copy_bytes_max()));
-        let count = batch.header().count as usize;
-        let total = batch.txns().map(|txn| txn.changes().len().max(1)).sum();
-        let mut steps = Vec::with_capacity(count);
-        let mut results = Vec::with_capacity(total);
-        let mut changes = Vec::with_capacity(total);
-        let mut applied = ApplyOutput::with_capacity(total.min(TXN_CHANGES_RESERVED));
-        let mut ahead = TxnPrefetcher::new(batch.txns().map(|txn| txn.changes()));
-        let mut previous = None;
-        let mut audience = BatchAudience::default();
-        for txn in batch.txns() {
-            let paths = ahead.step(state);
-            // The allocator returns memory that the shards have read.
-            prefetch::tail(&steps);
-            prefetch::tail(&results);
-            prefetch::tail(&changes);
-            let own = txn.origin.boot == boot && txn.origin.server == server;
-            audience.add(txn, own);
-            let mut before = None;
-            // The sequence number of a mark has this flag too, so other writes pay nothing for
-            // finding marks.
-            if txn.origin.sequence.to_native() & Origin::BEHIND_READS != 0 {
-                before = (own
-                    && !previous.is_some_and(|previous| follows_directly(previous, &txn.origin)))
-                .then(|| state.publish());
-                feed.into_iter()
-                    .filter(|_| is_mark(txn))
-                    .for_each(FeedHub::activate);
-            }
-            previous = own.then_some(&txn.origin);
-            // Every shard needs to know whether a replacement succeeded.
-            let wants_results = own || matches!(txn.op, ArchivedOp::Replace);
-            match &mut recorder {
-                Some(recorder) => recorder.apply(state, txn, paths, &mut applied),
-                None => state.apply_unsettled(
-                    txn,
-                    paths,
-                    &mut applied,
-                    ApplyOptions {
-                        results: wants_results,
-                        paths: true,
-                    },
-                ),
-            }
-            let first_result = results.len();
-            let first_change = changes.len();
-            results.extend_from_slice(&applied.results);
-            changes.extend(
-                applied
-                    .changes
-                    .drain(..)
-                    .map(|changed| CommittedChange::of(state, &batch, changed, paths)),
-            );
-            if let Some(recorder) = &mut recorder {
-                for (index, number) in recorder.take_moved_paths() {
-                    changes[first_change + index].path = StoredPath::Recorded(number);
-                }
-            }
-            let attaches = matches!(
-                txn.op,
-                ArchivedOp::CreateSession { .. } | ArchivedOp::AttachSession { .. }
-            );
-            let session = if own && attaches {
-                state.session(txn.session.to_native()).map(Box::new)
-            } else {
-                None
-            };
-            let results = first_result..results.len();
-            let changes = first_change..changes.len();
-            steps.push(StoredTxnOutcome {
-                before,
-                results,
-                changes,
-                session,
-                has_skipped: applied.has_skipped,
-            });
-        }
-        drop((applied, ahead));
-        let recorded = recorder.map(|recorder| Arc::new(recorder.finish()));
-        if let Some((feed, recorded)) = feed.zip(recorded.as_ref()) {
-            feed.record(recorded);
-        }
-        CommittedBatch {
-            steps,
-            results,
-            changes,
-            audience,
-            view: state.publish(),
-            batch: Some(batch),
-            times: None,
-            recorded,
-        }
+        super::outcomes::apply_batch(state, &batch, recipients).commit(batch, recipients)
     }
 
     /// Describes a batch that replaces the tree `before` with `state`, unless `result` is an error.
@@ -286,27 +217,35 @@ impl CommittedBatch {
             session: None,
             has_skipped: false,
         };
-        CommittedBatch {
+        let outcome = BatchOutcome {
             steps: vec![step],
             results: vec![result],
+            changes: Vec::new(),
             audience: BatchAudience::EVERY_SHARD,
-            batch: Some(batch),
+            view: state.publish(),
             recorded,
-            ..CommittedBatch::nothing(state.publish())
+        };
+        CommittedBatch {
+            batch: Some(batch),
+            outcome,
+            times: None,
         }
     }
 
     /// Wraps a view without a batch. Cores that switch to it release the memory of older versions.
     pub fn nothing(view: Arc<TreeView>) -> CommittedBatch {
-        CommittedBatch {
-            batch: None,
+        let outcome = BatchOutcome {
             steps: Vec::new(),
             results: Vec::new(),
             changes: Vec::new(),
             audience: BatchAudience::default(),
             view,
-            times: None,
             recorded: None,
+        };
+        CommittedBatch {
+            batch: None,
+            outcome,
+            times: None,
         }
     }
 
@@ -325,17 +264,17 @@ impl CommittedBatch {
     }
 
     pub fn audience(&self) -> BatchAudience {
-        self.audience
+        self.outcome.audience
     }
 
     /// Returns the changes for the change feed, if they were recorded.
     pub(crate) fn recorded(&self) -> Option<&Arc<ChangeBatch>> {
-        self.recorded.as_ref()
+        self.outcome.recorded.as_ref()
     }
 
     /// Returns the tree after the last transaction.
     pub fn view(&self) -> &Arc<TreeView> {
-        &self.view
+        &self.outcome.view
     }
 
     /// Returns the transactions in order, with their outcomes.
@@ -355,9 +294,9 @@ impl CommittedBatch {
             changes,
             session,
             has_skipped,
-        } = &self.steps[index];
-        let results = &self.results[results.clone()];
-        let changes = &self.changes[changes.clone()];
+        } = &self.outcome.steps[index];
+        let results = &self.outcome.results[results.clone()];
+        let changes = &self.outcome.changes[changes.clone()];
         TxnOutcome {
             before: before.as_ref(),
             results,
@@ -369,7 +308,7 @@ impl CommittedBatch {
 
     /// Returns the changes of all transactions.
     pub(crate) fn changes(&self) -> &[CommittedChange] {
-        &self.changes
+        &self.outcome.changes
     }
 
     /// Returns the path of a change in this batch.
@@ -381,7 +320,11 @@ impl CommittedBatch {
             }
             StoredPath::Owned(path) => path,
             StoredPath::Recorded(number) => {
-                let recorded = self.recorded.as_ref().expect("the record has the path");
+                let recorded = self
+                    .outcome
+                    .recorded
+                    .as_ref()
+                    .expect("the record has the path");
                 recorded.path(&recorded.changes[*number as usize])
             }
         }

@@ -138,8 +138,6 @@ const REPORT: u32 = 3;
 const LARGE_REQUEST: u32 = 5;
 /// Like [`SUBMIT`], with a [`LocalSessionInfo`] after the fixed part.
 const LOCAL_SUBMIT: u32 = 4;
-/// Starts a prefix of a submit record, which `prepare::lookups` writes and removes.
-pub(crate) const WITH_LOOKUPS: u32 = 6;
 const LOCAL_BYTES: usize = SessionParams::BYTES + 8;
 
 /// The identities length that means "no identities in this record".

@@ -5,4 +5,5 @@ pub mod audience;
 pub mod committed;
 pub mod lease;
 pub mod message;
+pub(crate) mod outcomes;
 pub mod wake;

@@ -12,6 +12,7 @@ use falconer_tree::TreeView;
 use falconer_tree::snapshot::SnapshotEncoder;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::limits::LOG_READ_BYTES;
+use falconer_wire::positions::AppliedPosition;
 use falconer_wire::zxid::Zxid;
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 pub struct BackupSource {
     pub view: Arc<TreeView>,
     /// The end of the last batch included in `view`.
-    pub position: LogPosition,
+    pub position: AppliedPosition,
     pub cluster: u128,
     pub log: LogReaderMap,
     /// The position just before the start of the log.
@@ -47,7 +48,7 @@ impl BackupSource {
             cluster,
             log,
             log_base,
-            committed: position,
+            committed: position.0,
             snapshot_zxid,
             hash_seed,
             free_memory_bytes,
@@ -60,7 +61,7 @@ impl BackupSource {
         let mut walk = SnapshotEncoder::without_copies(self.view);
         let mut chunk = Vec::with_capacity(2 * CHUNK_BYTES);
         let mut out = Vec::new();
-        let mut encoder = SnapshotFileEncoder::new(self.cluster, self.position, &mut out);
+        let mut encoder = SnapshotFileEncoder::new(self.cluster, self.position.0, &mut out);
         let mut more = true;
         while more {
             chunk.clear();
@@ -104,7 +105,7 @@ fn stream_batches<D: Disk>(
     disk: &D,
     log: &LogReaderMap,
     mut after: LogPosition,
-    end: LogPosition,
+    AppliedPosition(end): AppliedPosition,
     mut take: impl FnMut(Vec<u8>) -> bool,
 ) -> Result<(), LogReadError> {
     if after.zxid == end.zxid && after != end {

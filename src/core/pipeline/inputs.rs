@@ -52,18 +52,12 @@ pub trait PipelineInputs {
     fn next_receiving(&mut self) -> Option<u16> {
         None
     }
-    /// Passes the fields of the messages among the next `max` peer events to `see`. May skip
-    /// messages.
-    fn peek_messages(&self, _max: usize, _see: impl FnMut(&[u8])) {}
     /// Closes a link at once and discards its remaining events.
     fn refuse(&mut self, peer: u16, why: &'static str);
     /// Returns false only if a shard's ring is empty.
     fn has_requests(&self, _shard: usize) -> bool {
         true
     }
-    /// Passes up to `max` of the next records of a shard's ring to `see` without consuming them.
-    /// May skip records.
-    fn peek(&self, shard: usize, max: usize, see: impl FnMut(&[u8]));
     /// Passes up to `max` records of a shard's ring to `take`, in order, until it returns false.
     /// That last record is consumed too.
     fn requests(&mut self, shard: usize, max: usize, take: impl FnMut(&[u8]) -> bool);

@@ -3,8 +3,9 @@
 //!
 //! ```text
 //! one loop iteration on the pipeline's core, see [`Pipeline`]:
-//!   completed log writes ── apply and publish what they commit ── this core's shard applies it
-//!   ── background completions ── peer events ── requests ── next log write ── messages, snapshots
+//!   completed log writes ── publish what they commit ── this core's shard applies it
+//!   ── background completions ── peer events ── order requests ── execute them ── next log write
+//!   ── messages, snapshots
 //! ```
 //! No clocks, files, sockets or threads are used here: time is an argument, disks are behind
 //! [`falconer_log::disk::Disk`], and everything else is an [`PipelineEffect`].
@@ -27,10 +28,9 @@ pub use effects::{CoreControl, PipelineEffect, ShardMessage};
 pub use inputs::{ClockReading, PeerEvent, PipelineInputs};
 pub use load::{LoadError, load_snapshot, load_state};
 pub use start_state::read_start_state;
-pub use steps::apply_stage::ApplyStageConfig;
-pub use steps::apply_stage::ApplyStageOptions;
+pub use steps::apply_stage::{ApplyStageConfig, ApplyStageOptions};
 pub use steps::iteration::{Pipeline, PipelineConfig, PipelineParts};
 pub use steps::status::{PipelineStatus, ServiceState};
 pub use steps::stopping::DRAIN_MS;
-pub use tree::AppliedTree;
+pub use tree::{AppliedTree, JobResult};
 pub use work::LoadPermit;

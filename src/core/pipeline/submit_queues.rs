@@ -58,17 +58,6 @@ impl PipelineInputs for &mut [SoloSubmitQueue] {
         unreachable!("no link with server {peer}");
     }
 
-    fn peek(&self, shard: usize, max: usize, mut see: impl FnMut(&[u8])) {
-        let SoloSubmitQueue { records, taken } = &self[shard];
-        for (record, _) in std::iter::successors(next_record(&records[*taken..]), |(_, rest)| {
-            next_record(rest)
-        })
-        .take(max)
-        {
-            see(record);
-        }
-    }
-
     fn requests(&mut self, shard: usize, max: usize, mut take: impl FnMut(&[u8]) -> bool) {
         let SoloSubmitQueue { records, taken } = &mut self[shard];
         for _ in 0..max {

@@ -1,39 +1,45 @@
-//! The server's single `TreeState`. It is only ever exposed at a batch boundary.
+//! The server's single `TreeState`, and how far it is ahead of what readers may see.
+//!
+//! [`AppliedTree::view`] has committed transactions only, and is all that shards, snapshots, backups
+//! and digest comparisons get. On a leader, the state also has the writes that are executed but not
+//! committed. Their batches wait here, and are reverted if another batch is committed in their place.
 
-use crate::feed::FeedHub;
-use crate::handoff::committed::CommittedBatch;
+use super::work::tree_jobs::{JobDone, JobOutcome, TreeJob, TreeWriter};
+use crate::executor::ExecutionReport;
+use crate::handoff::committed::{CommittedBatch, ExecutedBatch, Recipients};
 use crate::integrity::DigestHistory;
 use falconer_tree::snapshot::SnapshotLoadError;
-use falconer_tree::{TreeState, TreeView};
+use falconer_tree::{TreeMemory, TreeState, TreeView};
 use falconer_wire::batch::{Batch, LogPosition};
+use falconer_wire::positions::{AppliedPosition, ExecutedZxid};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Parts of the tree compacted with each batch: about 10 us.
-const PARTS_PER_BATCH: usize = 2;
 /// Parts compacted at each tick: less than a millisecond.
 const PARTS_PER_TICK: usize = 64;
 
-/// Applies a batch, after a share of the compaction work.
-pub(super) fn apply_batch(
-    state: &mut TreeState,
-    batch: Arc<Batch>,
-    boot: u32,
-    server: u16,
-    feed: &FeedHub,
-) -> CommittedBatch {
-    state.compact(PARTS_PER_BATCH, false);
-    CommittedBatch::apply(state, batch, boot, server, Some(feed))
+/// What the host of an [`AppliedTree`] does after a job.
+pub enum JobResult {
+    /// Publish this to the shards.
+    Committed(CommittedBatch),
+    /// Pass this to [`crate::sequencer::Sequencer::on_executed`].
+    Executed(ExecutionReport),
+    Reverted,
 }
 
-/// The `TreeState`, its published view and its log position.
+/// The `TreeState`, its committed view and the log position of that view.
 pub struct AppliedTree {
-    /// `None` while lent to a background thread.
-    state: Option<Box<TreeState>>,
-    /// [`TreeState::memory_bytes`] as last reported, while the state is lent.
-    lent_bytes: usize,
+    /// `None` while lent to another thread.
+    writer: Option<Box<TreeWriter>>,
+    /// As last reported, while the writer is lent.
+    lent_memory: TreeMemory,
+    /// The last transaction that the state is known to have.
+    executed: ExecutedZxid,
+    /// The closed batches after `position`.
+    uncommitted: VecDeque<ExecutedBatch>,
     /// The view that the shards use once they have applied the last batch.
     view: Arc<TreeView>,
-    position: LogPosition,
+    position: AppliedPosition,
     /// The digests before `position`.
     history: DigestHistory,
 }
@@ -47,107 +53,135 @@ impl AppliedTree {
         );
         AppliedTree {
             view: state.publish(),
-            state: Some(Box::new(state)),
-            lent_bytes: 0,
-            position,
+            writer: Some(Box::new(TreeWriter::new(state))),
+            lent_memory: TreeMemory::default(),
+            executed: ExecutedZxid(position.zxid),
+            uncommitted: VecDeque::new(),
+            position: AppliedPosition(position),
             history: DigestHistory::default(),
         }
-    }
-
-    pub fn state(&self) -> &TreeState {
-        self.state
-            .as_ref()
-            .expect("the state is not read while it is lent")
-    }
-
-    pub(super) fn state_mut(&mut self) -> &mut TreeState {
-        self.state
-            .as_mut()
-            .expect("the state is not modified while it is lent")
-    }
-
-    /// See [`TreeState::memory_bytes`].
-    pub fn memory_bytes(&self) -> usize {
-        self.state
-            .as_ref()
-            .map_or(self.lent_bytes, |state| state.memory_bytes())
-    }
-
-    /// Lends the state to a thread that validates a request or applies a batch. The view and
-    /// position are unchanged.
-    pub(super) fn lend(&mut self) -> Box<TreeState> {
-        self.lent_bytes = self.memory_bytes();
-        self.state.take().expect("the state is not already lent")
-    }
-
-    /// Returns the state unless it is lent.
-    pub(super) fn state_if_home(&self) -> Option<&TreeState> {
-        self.state.as_deref()
-    }
-
-    /// Moves the view and the position past a batch that another thread has applied to the lent
-    /// state.
-    pub(super) fn advance(&mut self, committed: &CommittedBatch, memory_bytes: usize) {
-        self.move_to(
-            committed
-                .batch()
-                .expect("the state was lent to apply a batch")
-                .position(),
-        );
-        self.view = committed.view().clone();
-        self.lent_bytes = memory_bytes;
-    }
-
-    pub(super) fn is_lent(&self) -> bool {
-        self.state.is_none()
-    }
-
-    /// Takes the lent state back. `committed`: the batch applied to it in the meantime, if any.
-    pub(super) fn take_back(&mut self, state: Box<TreeState>, committed: Option<&CommittedBatch>) {
-        if let Some(committed) = committed {
-            self.advance(committed, state.memory_bytes());
-        }
-        self.state = Some(state);
     }
 
     pub fn view(&self) -> &Arc<TreeView> {
         &self.view
     }
 
-    pub fn position(&self) -> LogPosition {
+    pub fn position(&self) -> AppliedPosition {
         self.position
+    }
+
+    pub fn memory(&self) -> TreeMemory {
+        self.executed_state()
+            .map_or(self.lent_memory, TreeState::memory)
     }
 
     /// Returns the digest as of a recent batch.
     pub(super) fn digest_at(&self, position: LogPosition) -> Option<u128> {
-        if position == self.position {
+        if position == self.position.0 {
             self.view.digest()
         } else {
             self.history.at(position)
         }
     }
 
+    // ---- the state
+
+    /// Returns the state with its uncommitted writes, unless it is lent. No client may learn anything
+    /// from it.
+    pub fn executed_state(&self) -> Option<&TreeState> {
+        self.writer.as_ref().map(|writer| &writer.state)
+    }
+
+    /// Returns whether the state is known to have uncommitted writes.
+    pub fn is_ahead(&self) -> bool {
+        self.executed.is_ahead_of(self.position)
+    }
+
+    /// Returns the state if it is here and equal to the view.
+    pub(super) fn idle_state(&mut self) -> Option<&mut TreeState> {
+        if self.is_ahead() {
+            return None;
+        }
+        self.writer.as_mut().map(|writer| &mut writer.state)
+    }
+
+    pub(super) fn is_lent(&self) -> bool {
+        self.writer.is_none()
+    }
+
+    pub(super) fn lend(&mut self) -> Box<TreeWriter> {
+        self.lent_memory = self.memory();
+        self.writer.take().expect("the state is not already lent")
+    }
+
+    pub(super) fn take_back(&mut self, writer: Box<TreeWriter>) {
+        self.writer = Some(writer);
+    }
+
+    // ---- jobs
+
+    /// Runs a job on this thread.
+    pub fn run(&mut self, job: TreeJob, recipients: &Recipients) -> JobResult {
+        let writer = self.writer.as_mut().expect("the state is not lent");
+        let done = writer.run(job, recipients);
+        self.on_job_done(done, recipients)
+    }
+
+    /// Takes the result of the oldest job, on whichever thread it has run.
+    pub(super) fn on_job_done(&mut self, done: JobDone, recipients: &Recipients) -> JobResult {
+        self.lent_memory = done.memory;
+        self.executed = done.executed;
+        match done.outcome {
+            JobOutcome::Applied(batch, executed) => {
+                JobResult::Committed(self.commit(batch, executed, recipients))
+            }
+            JobOutcome::Executed(report, batches) => {
+                self.uncommitted.extend(batches);
+                JobResult::Executed(report)
+            }
+            JobOutcome::Reverted => JobResult::Reverted,
+        }
+    }
+
+    /// Moves the view past the next committed batch, if this server has executed that very batch.
+    pub fn commit_executed(
+        &mut self,
+        batch: &Arc<Batch>,
+        recipients: &Recipients,
+    ) -> Option<CommittedBatch> {
+        let executed = self
+            .uncommitted
+            .pop_front_if(|executed| executed.is_of(batch))?;
+        Some(self.commit(batch.clone(), executed, recipients))
+    }
+
+    /// Returns the job that takes the uncommitted writes out of the state.
+    pub fn revert_job(&mut self) -> TreeJob {
+        self.uncommitted.clear();
+        TreeJob::Revert(self.view.clone())
+    }
+
+    fn commit(
+        &mut self,
+        batch: Arc<Batch>,
+        executed: ExecutedBatch,
+        recipients: &Recipients,
+    ) -> CommittedBatch {
+        self.move_to(batch.position());
+        let committed = executed.commit(batch, recipients);
+        self.view = committed.view().clone();
+        committed
+    }
+
     /// Moves to the position of the next batch. Call before replacing the view.
     fn move_to(&mut self, position: LogPosition) {
-        let before = std::mem::replace(&mut self.position, position);
+        let before = std::mem::replace(&mut self.position.0, position);
         if let Some(digest) = self.view.digest() {
             self.history.push(before, digest);
         }
     }
 
-    /// Applies a batch: see [`CommittedBatch::apply`].
-    pub(super) fn apply(
-        &mut self,
-        batch: Arc<Batch>,
-        boot: u32,
-        server: u16,
-        feed: &FeedHub,
-    ) -> CommittedBatch {
-        self.move_to(batch.position());
-        let committed = apply_batch(self.state_mut(), batch, boot, server, feed);
-        self.view = committed.view().clone();
-        committed
-    }
+    // ---- between batches
 
     /// Applies a replacement batch, given the new `TreeState` or the error from building it.
     pub(super) fn replace(
@@ -155,30 +189,37 @@ impl AppliedTree {
         made: Result<TreeState, SnapshotLoadError>,
         batch: Arc<Batch>,
     ) -> CommittedBatch {
+        let position = batch.position();
         let before = self.view.clone();
-        self.move_to(batch.position());
-        let result = self.state_mut().take_on(made, batch.position().zxid);
+        let state = self
+            .idle_state()
+            .expect("nothing follows a replacement until it is applied");
+        let result = state.take_on(made, position.zxid);
         assert_eq!(
-            self.state().applied(),
-            self.position.zxid,
+            state.applied(),
+            position.zxid,
             "the new state was built for this batch"
         );
-        let committed = CommittedBatch::replaced(self.state_mut(), before, batch, result);
+        let committed = CommittedBatch::replaced(state, before, batch, result);
+
+        self.move_to(position);
+        self.executed = ExecutedZxid(position.zxid);
         self.view = committed.view().clone();
         committed
     }
 
     /// Continues compaction between batches. Returns `None` if there is nothing to do.
     pub(super) fn compact(&mut self, is_idle: bool) -> Option<CommittedBatch> {
-        if !self.state_mut().compact(PARTS_PER_TICK, is_idle) && !self.state().has_garbage() {
+        let state = self.idle_state()?;
+        if !state.compact(PARTS_PER_TICK, is_idle) && !state.has_garbage() {
             return None;
         }
-        Some(CommittedBatch::nothing(self.republish()))
+        self.republish()
     }
 
-    /// Publishes a new view at the same position.
-    pub(super) fn republish(&mut self) -> Arc<TreeView> {
-        self.view = self.state_mut().publish();
-        self.view.clone()
+    /// Publishes a new view at the same position, if the state is idle.
+    pub(super) fn republish(&mut self) -> Option<CommittedBatch> {
+        self.view = self.idle_state()?.publish();
+        Some(CommittedBatch::nothing(self.view.clone()))
     }
 }

@@ -1,9 +1,8 @@
 //! The result of validating a write, and its conversion to a transaction.
 
 use crate::acl::{self, StoredAcl};
-use falconer_tree::path as paths;
-use falconer_wire::code::Code;
-use falconer_wire::txn::{AclRef, Change, Op};
+use falconer_tree::{AclEntries, NewNode, TreeChange};
+use falconer_wire::txn::{AclRef, Change};
 use std::borrow::Cow;
 
 /// A validated change that is not yet in a batch.
@@ -47,6 +46,11 @@ fn acl_in_txn(acl: &StoredAcl) -> Option<Vec<AclRef<'_>>> {
     acl.as_ref().map(|list| acl::borrowed(list).collect())
 }
 
+#[inline]
+fn acl_entries(acl: &StoredAcl) -> AclEntries<'_> {
+    acl.as_deref().map_or(AclEntries::Open, AclEntries::Owned)
+}
+
 impl PlannedChange<'_> {
     /// Returns an upper bound on the change's size in a transaction.
     pub(super) fn bytes_max(&self) -> usize {
@@ -71,9 +75,9 @@ impl PlannedChange<'_> {
             }
     }
 
-    /// Returns the [`paths::weight`] of a recursive removal: applying it costs as much as that many
-    /// deletes.
-    pub(super) fn weight_removed(&self) -> usize {
+    /// Returns the [`falconer_tree::path::weight`] of a recursive removal: applying it costs as
+    /// much as that many deletes.
+    pub(crate) fn weight_removed(&self) -> usize {
         if let PlannedChange::DeleteTree { weight, .. } = self {
             *weight
         } else {
@@ -81,9 +85,54 @@ impl PlannedChange<'_> {
         }
     }
 
+    /// Returns the change as the tree applies it.
+    #[inline(always)]
+    pub(crate) fn tree_change(&self) -> TreeChange<'_> {
+        match self {
+            PlannedChange::Create {
+                path,
+                data,
+                acl,
+                owner,
+                parent_creates,
+                with_stat,
+            } => TreeChange::Create(NewNode {
+                path,
+                data: *data,
+                acl: acl_entries(acl),
+                owner: *owner,
+                parent_creates: *parent_creates,
+                with_stat: *with_stat,
+            }),
+            PlannedChange::Delete { path } => TreeChange::Delete { path },
+            PlannedChange::SetData {
+                path,
+                data,
+                version,
+            } => TreeChange::SetData {
+                path,
+                data: *data,
+                version: *version,
+            },
+            PlannedChange::SetAcl {
+                path,
+                acl,
+                aversion,
+            } => TreeChange::SetAcl {
+                path,
+                acl: acl_entries(acl),
+                aversion: *aversion,
+            },
+            PlannedChange::DeleteTree { path, .. } => TreeChange::DeleteTree { path },
+            PlannedChange::Check
+            | PlannedChange::CreateSkipped { .. }
+            | PlannedChange::DeleteSkipped => TreeChange::Nothing,
+        }
+    }
+
     /// Returns the change in its transaction form.
     #[inline(always)]
-    pub fn change(&self) -> Change<'_> {
+    pub(crate) fn change(&self, path_hash: u64) -> Change<'_> {
         match self {
             PlannedChange::Create {
                 path,
@@ -94,24 +143,21 @@ impl PlannedChange<'_> {
                 with_stat,
             } => Change::Create {
                 path,
-                path_hash: paths::hash(path),
+                path_hash,
                 data: *data,
                 acl: acl_in_txn(acl),
                 owner: *owner,
                 parent_creates: *parent_creates,
                 with_stat: *with_stat,
             },
-            PlannedChange::Delete { path } => Change::Delete {
-                path,
-                path_hash: paths::hash(path),
-            },
+            PlannedChange::Delete { path } => Change::Delete { path, path_hash },
             PlannedChange::SetData {
                 path,
                 data,
                 version,
             } => Change::SetData {
                 path,
-                path_hash: paths::hash(path),
+                path_hash,
                 data: *data,
                 version: *version,
             },
@@ -121,55 +167,14 @@ impl PlannedChange<'_> {
                 aversion,
             } => Change::SetAcl {
                 path,
-                path_hash: paths::hash(path),
+                path_hash,
                 acl: acl_in_txn(acl),
                 aversion: *aversion,
             },
             PlannedChange::Check => Change::Check,
-            PlannedChange::DeleteTree { path, .. } => Change::DeleteTree {
-                path,
-                path_hash: paths::hash(path),
-            },
+            PlannedChange::DeleteTree { path, .. } => Change::DeleteTree { path, path_hash },
             PlannedChange::CreateSkipped { path } => Change::CreateSkipped { path },
             PlannedChange::DeleteSkipped => Change::DeleteSkipped,
-        }
-    }
-}
-
-/// The outcome of validating a write.
-pub(crate) enum PrepareOutcome<'r> {
-    Change(Result<PlannedChange<'r>, Code>),
-    /// On failure, carries one error code per operation.
-    Multi(Result<Vec<PlannedChange<'r>>, Vec<Code>>),
-}
-
-impl PrepareOutcome<'_> {
-    /// Returns the outcome in its transaction form.
-    #[inline(always)]
-    pub(crate) fn op(&self) -> Op<'_> {
-        match self {
-            PrepareOutcome::Change(Ok(planned)) => Op::Change(planned.change()),
-            PrepareOutcome::Change(Err(code)) => Op::Error { code: *code },
-            PrepareOutcome::Multi(Ok(planned)) => {
-                Op::Multi(planned.iter().map(PlannedChange::change).collect())
-            }
-            PrepareOutcome::Multi(Err(codes)) => Op::MultiError {
-                codes: codes.clone(),
-            },
-        }
-    }
-
-    /// See [`crate::cost::nodes_of_steps`].
-    pub(crate) fn nodes(&self) -> u64 {
-        match self {
-            PrepareOutcome::Change(planned) => {
-                planned.as_ref().map_or(0, PlannedChange::weight_removed) as u64
-            }
-            PrepareOutcome::Multi(planned) => planned
-                .iter()
-                .flatten()
-                .map(|change| change.weight_removed().max(1) as u64)
-                .sum(),
         }
     }
 }

@@ -7,7 +7,6 @@ use super::ensemble::server_lists::ServerLists;
 use super::leader::leadership::Leader;
 use super::leader::pacing::{ExpiryBacklog, LargeTxnPacing};
 use super::leader::proposals::Proposals;
-use super::leader::validation::ValidationState;
 use super::outbox::{Outbox, SequencerEffect};
 use super::routing::gate::ClientGate;
 use super::routing::in_flight::RequestsInFlight;
@@ -15,14 +14,16 @@ use super::routing::waiting::ParkedRequests;
 use super::session::clients::ClientIdentities;
 use super::session::owners::SessionOwners;
 use crate::acl::identities::Identities;
+use crate::executor::{OrderedOp, TxnHeader};
 use crate::expiry_log::ExpiryLog;
 use crate::handoff::message::SubmitRequest;
-use crate::prepare::Preparer;
+use crate::prepare::RejectionLog;
 use falconer_tree::TreeView;
 use falconer_wire::mutant;
-use falconer_wire::txn::{Op, Origin, Txn};
+use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
 use falconer_zab::{Zab, ZabStartState};
+use std::collections::BTreeMap;
 
 /// The applied tree and the clocks at the time of an input.
 #[derive(Clone, Copy)]
@@ -42,9 +43,10 @@ pub(super) struct SequencerContext {
     pub outbox: Outbox,
 
     // Ordering.
-    pub prepare: Preparer,
     pub proposals: Proposals,
-    pub validation: Option<ValidationState>,
+    pub rejections: RejectionLog,
+    /// See [`super::SequencerStatus::quota_refusals`].
+    pub quota_refusals: BTreeMap<String, u64>,
     pub pacing: LargeTxnPacing,
     pub memory: EnsembleMemory,
 
@@ -82,9 +84,9 @@ impl SequencerContext {
             lists: ServerLists::new(config.zab.server, &config.members, tail.zxid > Zxid::ZERO),
             leaving: false,
             outbox,
-            prepare: Preparer::new(config.prepare.clone()),
             proposals: Proposals::new(tail),
-            validation: None,
+            rejections: RejectionLog::default(),
+            quota_refusals: BTreeMap::new(),
             pacing: LargeTxnPacing::Free,
             memory: EnsembleMemory::new(
                 config.zab.server,
@@ -109,7 +111,7 @@ impl SequencerContext {
 
     /// Returns whether any request has a zxid but has not been passed to the replication layer.
     pub(super) fn holds_proposals(&self) -> bool {
-        self.validation.is_some() || !self.proposals.is_replicated()
+        !self.proposals.is_replicated()
     }
 
     /// Returns whether every proposal is logged and committed, and no reconfiguration is in
@@ -173,28 +175,23 @@ impl SequencerContext {
         time_ms: i64,
         session: i64,
         origin: &Origin,
-        op: Op<'_>,
+        op: OrderedOp,
     ) {
-        self.proposals.push(
-            &Txn {
-                zxid,
-                time_ms,
-                session,
-                origin: *origin,
-                op,
-            },
-            &self.zab,
-        );
+        let header = TxnHeader {
+            zxid,
+            time_ms,
+            session,
+            origin: *origin,
+        };
+        self.proposals.push(header, op);
     }
 
-    /// Discards proposals that have not reached the log, and resets the overlay, which logged ones
-    /// do not need.
+    /// Discards the proposals that have not reached the log. The pipeline reverts those that the tree
+    /// has.
     pub(super) fn drop_proposals(&mut self) {
         self.proposals.clear();
         self.owners.clear();
-        self.validation = None;
         self.allow_large_txn();
-        self.prepare.reset();
     }
 
     /// Records the client's identities for this and later requests. Ignores a connection that has

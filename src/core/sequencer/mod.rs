@@ -1,9 +1,9 @@
 //! The sequencer: the state machine that orders writes on the pipeline core.
 //!
-//! On a leader, requests arrive from shards and followers. `prepare` turns each into a transaction
-//! with the next zxid, transactions collect in the open batch, and batches that are durable on a
-//! quorum are published. On a follower, the sequencer forwards requests to the leader and publishes
-//! what the leader commits. Without a leader, requests wait in a bounded queue.
+//! On a leader, requests arrive from shards and followers. Each gets the next zxid and goes to the
+//! `executor`, which returns batches of transactions. Those that are durable on a quorum are
+//! published. On a follower, the sequencer forwards requests to the leader and publishes what the
+//! leader commits. Without a leader, requests wait in a bounded queue.
 //!
 //! Replication is delegated to `zab`, even on a standalone server. The sequencer does no I/O and
 //! reads no clock: it returns effects.
@@ -31,20 +31,18 @@ pub use status::{SequencerQueueStats, SequencerStatus};
 
 pub use ensemble::server_lists::PendingListChange;
 pub(crate) use leader::pinned::{PinPressure, PinnedBudget};
-pub(crate) use leader::validation::{ValidationJob, ValidationResult};
 pub use outbox::SequencerEffect;
 
+use crate::executor::{ExecutionReport, OrderedRequests};
 use crate::handoff::lease::ServerLease;
 use crate::handoff::message::ToSequencer;
 use context::{Now, SequencerContext};
 use falconer_log::snapshot::SnapshotPointer;
-use falconer_tree::{TreeState, TreeView};
+use falconer_tree::{TreeMemory, TreeState, TreeView};
 use falconer_wire::batch::{Batch, LogPosition};
-use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
 use falconer_zab::{RoleStatus, Zab, ZabStartState};
 use leader::leadership::Leader;
-use leader::ordering::Lookups;
 use leader::pacing::{ExpiryBacklog, LargeTxnPacing};
 use routing::held::HeldCommits;
 use session::activity::SessionActivity;
@@ -52,6 +50,15 @@ use session::deadlines::SessionHolder;
 use session::lease::LeaseRenewal;
 use session::local::LocalSessions;
 use std::sync::Arc;
+
+/// What decides whether a run of requests is due for the executor.
+#[derive(Clone, Copy)]
+pub struct ExecutorState {
+    /// The log would take a batch now.
+    pub is_log_ready: bool,
+    /// A smaller run waits until its batch is needed.
+    pub bytes_min: usize,
+}
 
 /// Orders, forwards and publishes writes.
 pub struct Sequencer {
@@ -63,7 +70,7 @@ pub struct Sequencer {
     lease: LeaseRenewal,
     pub(crate) pinned: PinnedBudget,
     held: HeldCommits,
-    /// The zxid of the last [`Sequencer::view_applied`].
+    /// The zxid of the last [`Sequencer::on_applied`].
     applied: Zxid,
     reaper: leader::reaping::Reaper,
     /// The next `TreeState` comes from another server's snapshot.
@@ -209,18 +216,7 @@ impl Sequencer {
 
     /// Reports how far `state` has been applied. Call before `on_shard_message` in every loop
     /// iteration.
-    pub fn applied(&mut self, state: &TreeState, now_ms: u64, wall_ms: i64) {
-        self.view_applied(state, state.memory_bytes(), now_ms, wall_ms);
-    }
-
-    /// Like [`Sequencer::applied`], for a view of a tree that uses `memory_bytes`.
-    pub(crate) fn view_applied(
-        &mut self,
-        state: &TreeView,
-        memory_bytes: usize,
-        now_ms: u64,
-        wall_ms: i64,
-    ) {
+    pub fn on_applied(&mut self, state: &TreeView, memory: TreeMemory, now_ms: u64, wall_ms: i64) {
         let zxid = state.applied();
         self.applied = zxid;
         let now = Now {
@@ -229,15 +225,6 @@ impl Sequencer {
             wall_ms,
         };
 
-        // The overlay may forget only what `state` has. A commit that is not applied yet would
-        // otherwise be invisible to validation.
-        self.cx
-            .prepare
-            .applied(if mutant!(ForgetsUnappliedCommits) {
-                zxid.max(self.cx.zab.committed())
-            } else {
-                zxid
-            });
         self.cx.pause_if_applied(zxid, now_ms);
 
         if let Some(leader) = &mut self.leader {
@@ -252,8 +239,8 @@ impl Sequencer {
             leader.resolve_aborted_transfer(&mut self.cx);
         }
 
-        let live_bytes = memory_bytes.saturating_sub(state.pinned_bytes());
-        let pinned_bytes = state.pinned_bytes();
+        let live_bytes = memory.live_bytes();
+        let pinned_bytes = memory.pinned_before(state);
         self.cx
             .memory
             .on_applied(live_bytes, pinned_bytes, self.cx.lists.membership());
@@ -269,11 +256,14 @@ impl Sequencer {
         self.unpark(now);
     }
 
-    /// Returns whether [`Sequencer::view_applied`] has work now that the tree is at `applied`. It
+    /// Returns whether [`Sequencer::on_applied`] has work now that the tree is at `applied`. It
     /// runs first in an iteration, so it has not seen what that iteration went on to commit.
     pub(crate) fn can_continue(&self, applied: Zxid) -> bool {
         let leader = self.leader.as_deref();
         let awaits_apply = leader.is_some_and(Leader::awaits_apply)
+            || leader.is_some_and(|leader| {
+                leader.last_acl_change > self.applied && !self.cx.parked.is_empty()
+            })
             || matches!(self.cx.pacing, LargeTxnPacing::InFlight { .. });
         (awaits_apply && applied != self.applied)
             || leader.is_some_and(|leader| leader.can_advance(&self.cx))
@@ -284,20 +274,7 @@ impl Sequencer {
     pub fn on_shard_message(
         &mut self,
         shard: u16,
-        message: ToSequencer<'_>,
-        state: &TreeView,
-        now_ms: u64,
-        wall_ms: i64,
-    ) {
-        self.on_shard_record(shard, &message, None, state, now_ms, wall_ms);
-    }
-
-    /// Like [`Sequencer::on_shard_message`], for a record that may have a prefix with lookups.
-    pub(crate) fn on_shard_record(
-        &mut self,
-        shard: u16,
         message: &ToSequencer<'_>,
-        lookups: Lookups<'_>,
         state: &TreeView,
         now_ms: u64,
         wall_ms: i64,
@@ -307,7 +284,6 @@ impl Sequencer {
             ToSequencer::Submit(ref submit) => self.on_request(
                 shard,
                 submit,
-                lookups,
                 Now {
                     state,
                     ms: now_ms,
@@ -328,11 +304,6 @@ impl Sequencer {
                 self.touches.drained(shard, at_ms);
             }
         }
-    }
-
-    /// Advances time: expires sessions and deletes unused container and TTL nodes.
-    pub fn tick(&mut self, state: &TreeState, now_ms: u64, wall_ms: i64) {
-        self.view_tick(state, Some(state), now_ms, wall_ms);
     }
 
     /// Returns whether the next tick would delete container and TTL nodes, which only the
@@ -360,8 +331,9 @@ impl Sequencer {
         self.pause_end_ms().min(self.reaper.wake_ms())
     }
 
-    /// Like [`Sequencer::tick`]. Without `indexed`, reaping is postponed.
-    pub(crate) fn view_tick(
+    /// Advances time: expires sessions, and deletes the container and TTL nodes that are due in
+    /// `indexed`, the executed tree. Without that, reaping is postponed.
+    pub fn tick(
         &mut self,
         state: &TreeView,
         indexed: Option<&TreeState>,
@@ -404,9 +376,7 @@ impl Sequencer {
             return;
         }
 
-        if let Some(indexed) = indexed
-            .filter(|_| now_ms >= self.reaper.next_check_ms() && !self.cx.ends_large_session())
-        {
+        if let Some(indexed) = indexed.filter(|_| now_ms >= self.reaper.next_check_ms()) {
             self.reaper.reap(&mut self.cx, indexed, now_ms, wall_ms);
         }
 
@@ -448,6 +418,50 @@ impl Sequencer {
             .is_some_and(|leader| leader.proposes(&self.cx))
     }
 
+    /// Returns whether the log or the followers would take the open batch if it were closed.
+    fn wants_batch(&self, executor: ExecutorState) -> bool {
+        let is_log_free = executor.is_log_ready && self.cx.proposals.first_ahead().is_none();
+        self.cx.proposals.can_close()
+            && self.pinned.pause_end_ms().is_none()
+            && (is_log_free || self.can_send_ahead())
+    }
+
+    /// Returns whether [`Sequencer::take_ordered`] is due.
+    pub fn has_ordered(&self, executor: ExecutorState) -> bool {
+        self.cx.proposals.has_ordered(executor.bytes_min) || self.wants_batch(executor)
+    }
+
+    /// Takes the next run of requests. Pass its report to [`Sequencer::on_executed`]. `is_remote`: the
+    /// executor is on another thread, so the log need not wait for later runs.
+    pub fn take_ordered(&mut self, executor: ExecutorState, is_remote: bool) -> OrderedRequests {
+        let wants_batch = self.wants_batch(executor);
+        self.cx
+            .proposals
+            .take_ordered(wants_batch, is_remote, &self.cx.zab)
+    }
+
+    pub fn on_executed(&mut self, report: ExecutionReport) {
+        // The leadership may have been lost since the run was taken.
+        let epoch = report.requests.last().epoch();
+        if self
+            .leader
+            .as_ref()
+            .is_none_or(|leader| leader.epoch != epoch)
+        {
+            return falconer_wire::mark!("executed requests of a lost leadership discarded");
+        }
+
+        for namespace in report.quota_refusals {
+            *self.cx.quota_refusals.entry(namespace).or_default() += 1;
+        }
+        if let Some((zxid, nodes)) = report.large {
+            self.cx.on_large_executed(zxid, nodes);
+        }
+        self.cx
+            .proposals
+            .on_executed(report.requests, report.batches);
+    }
+
     // ---- the log
 
     /// Returns the last transaction that this server has proposed or received.
@@ -476,7 +490,7 @@ impl Sequencer {
             return self.cx.proposals.pop_ahead();
         }
         let batch = if self.leader.is_some() {
-            self.cx.proposals.pop(&self.cx.zab)
+            self.cx.proposals.pop()
         } else {
             self.cx.zab.next_batch()
         }?;
@@ -510,14 +524,8 @@ impl Sequencer {
     /// commits, so that a slow leader disk does not stall the ensemble. The replication layer
     /// limits how far the disk may lag.
     fn send_ahead(&mut self, now_ms: u64) {
-        let alone = self.cx.zab.is_alone();
-        let follows_up = |zab: &Zab| zab.appended().zxid <= zab.committed() && !zab.disk_lags();
-        while self.leader.is_some()
-            && !alone
-            && follows_up(&self.cx.zab)
-            && self.pinned.pause_end_ms().is_none()
-        {
-            let Some(batch) = self.cx.proposals.send_ahead(&self.cx.zab) else {
+        while self.can_send_ahead() {
+            let Some(batch) = self.cx.proposals.send_ahead() else {
                 return;
             };
             falconer_wire::mark!("batch replicated before the leader logs it");
@@ -525,6 +533,15 @@ impl Sequencer {
             self.cx.zab.on_appended(batch);
             self.drain_zab_effects(now_ms);
         }
+    }
+
+    fn can_send_ahead(&self) -> bool {
+        let zab = &self.cx.zab;
+        self.leader.is_some()
+            && !zab.is_alone()
+            && zab.appended().zxid <= zab.committed()
+            && !zab.disk_lags()
+            && self.pinned.pause_end_ms().is_none()
     }
 
     /// See [`Zab::commit_ahead_of_log`]. Call once the log has taken what it can.
@@ -549,8 +566,8 @@ impl Sequencer {
 
     /// Reports the log's base and current snapshot, which change when the journal switches
     /// snapshots or drops segments.
-    pub fn log_kept(&mut self, base: LogPosition, snapshot: Option<SnapshotPointer>) {
-        self.cx.zab.log_kept(base, snapshot);
+    pub fn on_log_retained(&mut self, base: LogPosition, snapshot: Option<SnapshotPointer>) {
+        self.cx.zab.on_log_retained(base, snapshot);
     }
 
     /// Reuses the buffer of a batch that all shards and the log have finished with.

@@ -51,7 +51,7 @@ impl Sequencer {
             queues: self.waits(),
             local_sessions: self.local.len(),
             sessions_expired: self.cx.expired,
-            quota_refusals: self.cx.prepare.quotas.refused().clone(),
+            quota_refusals: self.cx.quota_refusals.clone(),
             is_tree_full: self.cx.memory.is_full(),
             list_change: self.cx.lists.pending().cloned(),
         }

@@ -88,9 +88,6 @@ impl Shard {
                     }
                     self.detach_session(session, false, origin);
                 }
-                ArchivedOp::NewEpoch { leader } => {
-                    self.writes.is_on_leader = *leader == self.cx.config.server
-                }
                 _ => {}
             }
 
@@ -304,6 +301,7 @@ impl Shard {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::handoff::committed::Recipients;
     use crate::shard::ShardConfig;
     use falconer_tree::TreeState;
     use falconer_wire::aligned::AlignedBuf;
@@ -323,7 +321,15 @@ mod tests {
         let mut builder = BatchBuilder::default();
         builder.push(&txn).unwrap();
         let batch = builder.close(0, Zxid::ZERO, 0, AlignedBuf::with_capacity(1));
-        Arc::new(CommittedBatch::new(state, Arc::new(batch), 1, 1))
+        Arc::new(CommittedBatch::new(
+            state,
+            Arc::new(batch),
+            &Recipients {
+                boot: 1,
+                server: 1,
+                ..Recipients::default()
+            },
+        ))
     }
 
     #[test]

@@ -63,9 +63,6 @@ pub struct ShardConfig {
     pub restore_enabled: bool,
     /// The feed must then always buffer, or the shard does not see delivery marks.
     pub watch_replay: bool,
-    /// The shard looks up the nodes of its writes for the sequencer. Its records then have a prefix
-    /// that only a `Pipeline` accepts.
-    pub write_lookups: bool,
 }
 
 /// The state that a shard shares with the rest of its server.
@@ -106,7 +103,6 @@ impl Default for ShardConfig {
             keeper: KeeperProfile::default(),
             restore_enabled: true,
             watch_replay: false,
-            write_lookups: false,
         }
     }
 }

@@ -155,8 +155,7 @@ impl Shard {
             ) {
                 InputFrame::Whole(frame) => {
                     if used >= prefetched && used + 4 + frame.len() < bytes.len() {
-                        prefetched =
-                            used + self.cx.prefetch(&bytes[used..], self.writes.has_lookups());
+                        prefetched = used + self.cx.prefetch(&bytes[used..]);
                         self.cx.read_cache.burst_requests =
                             (bytes.len() - used) / (4 + frame.len());
                     }
@@ -287,10 +286,10 @@ fn is_multi(received: &[u8]) -> bool {
 impl ShardContext {
     /// Prefetches the nodes that the next few frames look up. Returns the total size of those
     /// frames.
-    fn prefetch(&mut self, bytes: &[u8], with_writes: bool) -> usize {
-        let Some(mut writes) = self.state.prefetch() else {
+    fn prefetch(&mut self, bytes: &[u8]) -> usize {
+        if !self.state.is_worth_prefetching() {
             return bytes.len();
-        };
+        }
 
         let mut frames = jute::JuteReader::new(bytes);
         let requests =
@@ -298,12 +297,10 @@ impl ShardContext {
         let reads = &mut self.read_cache.hints;
         reads.clear();
         for (_, op, body) in requests {
-            if !is_sequenced(op) {
-                if let Some(path) = leading_path(op, body) {
-                    reads.add(&self.state, path);
-                }
-            } else if with_writes {
-                writes.add_write(op, body);
+            if !is_sequenced(op)
+                && let Some(path) = leading_path(op, body)
+            {
+                reads.add(&self.state, path);
             }
         }
         reads.prefetch(&self.state);

@@ -378,7 +378,7 @@ impl<'d> TestFollower<'d> {
                     model.committed = model.now.history.len();
                     assert_eq!(
                         (model.tail(), self.journal.appended()),
-                        (pointer.position, self.journal.durable())
+                        (pointer.position, self.journal.durable().0)
                     );
                     model.tally.installs += 1;
                 }
@@ -556,7 +556,7 @@ impl<'d> TestFollower<'d> {
         model.now.acked = model.now.acked.min(count);
         self.epoch += 1;
         self.call(model, |journal, out| journal.truncate(to, out))?;
-        assert_eq!(self.journal.durable(), to);
+        assert_eq!(self.journal.durable().0, to);
         Ok(())
     }
 
@@ -609,7 +609,7 @@ impl<'d> TestFollower<'d> {
                 model.now.history[..acked].to_vec(),
             ));
             assert_eq!(
-                self.journal.reader_map().durable(),
+                self.journal.reader_map().durable().0,
                 end(&model.now.history, acked)
             );
             let after = self
@@ -648,7 +648,7 @@ impl<'d> TestFollower<'d> {
             }
             Err(LogReadError::Gone) => {
                 let still = index == newest
-                    && map.durable() == self.journal.durable()
+                    && map.durable().0 == self.journal.durable().0
                     && self.journal.appended() == model.tail();
                 assert!(
                     !still || after.zxid < base.zxid,

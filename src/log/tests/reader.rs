@@ -176,7 +176,7 @@ fn corruption_is_distinguished_from_a_reused_slot() {
         journal.install(pointer, out)
     });
     assert_eq!(
-        (journal.log_base(), journal.durable()),
+        (journal.log_base(), journal.durable().0),
         (pointer.position, pointer.position)
     );
     assert_eq!(

@@ -247,7 +247,7 @@ fn a_snapshot_replaces_the_log() {
     run(&disk, &mut journal, |_, effects| effects.append(&mut out));
     assert!(journal.ready() && !journal.receivable(&pointer));
     assert_eq!(
-        (journal.appended(), journal.durable(), journal.log_base()),
+        (journal.appended(), journal.durable().0, journal.log_base()),
         (at, at, at)
     );
     let found = open(&disk).unwrap();

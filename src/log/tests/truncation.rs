@@ -41,7 +41,7 @@ fn truncate(disk: &SimDisk, journal: &mut Journal, ends: &mut Vec<LogPosition>, 
     });
     ends.truncate(count + 1);
     assert_eq!(
-        (journal.appended(), journal.durable()),
+        (journal.appended(), journal.durable().0),
         (ends[count], ends[count])
     );
     assert!(journal.ready());

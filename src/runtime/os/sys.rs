@@ -476,8 +476,7 @@ pub fn hash_seed() -> u64 {
     u64::from_le_bytes(seed)
 }
 
-/// Returns the one [`hash_seed`] of the served tree and the sequencer's overlay, which then hash
-/// each path once for both.
+/// Returns the one [`hash_seed`] of every tree that this process serves.
 pub(crate) fn server_hash_seed() -> u64 {
     static SEED: OnceLock<u64> = OnceLock::new();
     *SEED.get_or_init(hash_seed)

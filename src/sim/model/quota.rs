@@ -9,7 +9,7 @@ use falconer_wire::random::SimRng;
 use falconer_wire::record::Acl;
 use falconer_wire::request::opcode;
 
-const TOP: &str = "/a";
+pub(crate) const TOP: &str = "/a";
 const PARENT: &str = "/zookeeper/quota/a";
 const LIMITS: &str = "/zookeeper/quota/a/zookeeper_limits";
 const STATS: &str = "/zookeeper/quota/a/zookeeper_stats";

@@ -173,12 +173,6 @@ impl PipelineInputs for SimPipelineInputs<'_> {
         self.outs.push(ProcessEffect::Disconnect { peer, why });
     }
 
-    fn peek(&self, shard: usize, max: usize, mut see: impl FnMut(&[u8])) {
-        for record in self.requests[shard].iter().take(max).map(Vec::as_slice) {
-            see(record);
-        }
-    }
-
     fn requests(&mut self, shard: usize, max: usize, mut take: impl FnMut(&[u8]) -> bool) {
         for _ in 0..max {
             let Some(record) = self.requests[shard].pop_front() else {
@@ -235,7 +229,6 @@ impl SimProcess {
             let config = ShardConfig {
                 shard: k as u16,
                 watch_replay: settings.has_consumers && k + 1 == settings.shards,
-                write_lookups: pipeline_config.apply_stage.has_core,
                 ..common_config.clone()
             };
             let shared = ShardShared {
@@ -293,7 +286,7 @@ impl SimProcess {
         let loaded_line = view.line_of(settings.server, known.as_ref());
         let roster = roster(settings, loaded_line, found.tail.zxid > Zxid::ZERO);
         let journal = pipeline.journal();
-        let medium = (journal.durable(), journal.superblock().promise().epoch);
+        let medium = (journal.durable().0, journal.superblock().promise().epoch);
         let mut process = SimProcess {
             archive: settings
                 .has_consumers

@@ -336,7 +336,6 @@ pub(super) fn sequencer_config(
             enforce_quota: true,
             lists_members,
             rules: write_rules(settings),
-            ..PrepareConfig::default()
         },
         zab: zab_config(settings, boot, &members),
         members,

@@ -131,7 +131,7 @@ impl World {
     /// Reports changes of a server's durable state to the invariant checker.
     pub(super) fn report_durable_state(&mut self, server: u16, process: &mut SimProcess) {
         let journal = process.pipeline.journal();
-        let durable = journal.durable();
+        let durable = journal.durable().0;
         let promised = journal.superblock().promise().epoch;
         let (before, promised_before) = std::mem::replace(&mut process.medium, (durable, promised));
         if promised != promised_before {
@@ -265,7 +265,7 @@ impl World {
                 process.pipeline.on_log_written(op, result, now);
                 if result.is_err() {
                     // After a failed write, ignore what the server considers durable.
-                    process.medium.0 = process.pipeline.journal().durable();
+                    process.medium.0 = process.pipeline.journal().durable().0;
                 }
                 world.wake_pipeline(process, server, 5);
             },

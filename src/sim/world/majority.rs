@@ -39,7 +39,7 @@ impl World {
                     .any(|member| member == limited)
         };
         let may_reject = self.plan.limited_server.is_some_and(is_member)
-            && tree.memory_bytes() - tree.view().pinned_bytes() > *LOW_TREE_LIMIT;
+            && tree.memory().live_bytes() > *LOW_TREE_LIMIT;
         let commits = sequencer.zab().committed() > progress.committed
             || sequencer.waits().proposed_bytes == 0;
         // An operator may make the limited server one of two voters, and then no majority is

@@ -224,6 +224,8 @@ pub struct World {
     version_vetted: u16,
     /// Checksums of the counts in Keeper's `cversion`, by zxid.
     child_sets: BTreeMap<Zxid, u64>,
+    /// The nodes and bytes that the quota counts, by zxid.
+    quota_usages: BTreeMap<Zxid, (i64, i64)>,
     faults_over: bool,
     /// Time until which new leaders are deposed.
     claimed_until_us: u64,
@@ -285,6 +287,7 @@ impl World {
             version_led: 0,
             version_vetted: 0,
             child_sets: BTreeMap::new(),
+            quota_usages: BTreeMap::new(),
             faults_over: false,
             claimed_until_us: 0,
             claimed_epoch: 0,
@@ -640,6 +643,7 @@ impl World {
                 state.applied()
             );
             self.agree_on_child_sets(state);
+            self.agree_on_quota_usage(state);
         }
     }
 

@@ -132,7 +132,7 @@ impl World {
                 .pipeline
                 .journal();
             let cluster = journal.superblock().cluster;
-            let has_history = journal.durable().zxid > Zxid::ZERO;
+            let has_history = journal.durable().zxid() > Zxid::ZERO;
             PeerHello {
                 server,
                 cluster,

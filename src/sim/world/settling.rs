@@ -142,7 +142,7 @@ impl World {
             machine
                 .process
                 .as_ref()
-                .is_some_and(|process| process.pipeline.journal().durable().zxid > Zxid::ZERO)
+                .is_some_and(|process| process.pipeline.journal().durable().zxid() > Zxid::ZERO)
         };
         let all_run = self
             .machines
@@ -296,7 +296,7 @@ impl World {
                 let standing = p.pipeline.sequencer().zab().role_status();
                 let serves = p.pipeline.sequencer().serves();
                 let promise = p.pipeline.journal().superblock().promise();
-                let tail = p.pipeline.journal().durable().zxid;
+                let tail = p.pipeline.journal().durable().zxid();
                 let ready = p.pipeline.journal().ready();
                 let low = p.pipeline.journal().space_low();
                 let writing = p.writing;

@@ -3,10 +3,9 @@
 
 use super::*;
 use falconer_core::acl::identities::Identities;
-use falconer_core::prepare::{Preparer, RequestContext};
+use falconer_core::prepare::{Preparer, Requester};
 use falconer_wire::record::event;
 use falconer_wire::request::opcode;
-use falconer_wire::zxid::Zxid;
 
 /// Returns the type and code of each result in a multi response.
 fn results(server: &mut SoloServer, client: SoloClient, ops: &[Request<'_>]) -> Vec<(i32, i32)> {
@@ -268,10 +267,14 @@ fn with_ttl_nodes_disabled_only_their_flags_are_unimplemented() {
     use CreateMode::{Persistent, Ttl, TtlSequential, Unknown};
     let state = TreeState::new(false);
     let anonymous = Identities::default();
-    let requester = RequestContext::new(&state, 1, &anonymous, Zxid(1), 0);
+    let requester = Requester::new(1, &anonymous, 0, false);
     let refused = |mode, ttl_ms| {
         Preparer::default()
-            .change(&requester, &Request::CreateTtl(plain("/t", mode), ttl_ms))
+            .change(
+                &requester.context(&state),
+                &Request::CreateTtl(plain("/t", mode), ttl_ms),
+                &mut { falconer_tree::PathPlan::NONE },
+            )
             .err()
     };
     assert_eq!(

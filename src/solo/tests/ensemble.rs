@@ -2,9 +2,9 @@
 //! links and disks. Elections are tested in `zab` and the simulator.
 
 use super::*;
+use crate::InlineTree;
 use falconer_core::acl::identities::Identities;
 use falconer_core::conn_id::ConnId;
-use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::message::{
     FromSequencer, LocalSessionInfo, SequencerResponse, SessionParams, SubmitRequest, ToSequencer,
     op,
@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 struct TestMember {
     sequencer: Sequencer,
-    state: TreeState,
+    state: InlineTree,
     generation: u32,
     answers: Vec<(ConnId, SequencerResponse)>,
 }
@@ -89,7 +89,7 @@ impl TestEnsemble {
                 id,
                 TestMember {
                     sequencer,
-                    state: TreeState::new(false),
+                    state: InlineTree::new(TreeState::new(false), 1, id),
                     generation: 0,
                     answers: Vec::new(),
                 },
@@ -121,7 +121,9 @@ impl TestEnsemble {
             );
             for id in (1..=3).filter(|id| leads || *id == leader) {
                 let member = self.members.get_mut(&id).unwrap();
-                member.sequencer.tick(&member.state, self.now_ms, 1_000_000);
+                member
+                    .state
+                    .tick(&mut member.sequencer, self.now_ms, 1_000_000);
             }
             self.settle();
             if self
@@ -151,10 +153,8 @@ impl TestEnsemble {
         let TestMember {
             sequencer, state, ..
         } = self.members.get_mut(&id).unwrap();
-        sequencer.applied(state, now_ms, 1_000_000);
-        if let Some(check) = sequencer.next_check() {
-            sequencer.checked(check.run(state));
-        }
+        state.report_to(sequencer, now_ms, 1_000_000);
+        state.execute(sequencer, id != self.hung);
         while id != self.hung
             && let Some(batch) = sequencer.next_batch()
         {
@@ -180,7 +180,7 @@ impl TestEnsemble {
             answers,
         } = self.members.get_mut(&id).unwrap();
         match effect {
-            SequencerEffect::Publish(batch) => drop(CommittedBatch::new(state, batch, 1, id)),
+            SequencerEffect::Publish(batch) => drop(state.commit(batch)),
             SequencerEffect::ToShard {
                 message: FromSequencer::LeaderGeneration { number, .. },
                 ..
@@ -210,7 +210,7 @@ impl TestEnsemble {
                         id,
                         &message.to_frame()[4..],
                         None,
-                        state,
+                        state.view(),
                         self.now_ms,
                         1_000_000,
                     )
@@ -252,8 +252,8 @@ impl TestEnsemble {
         requester.requests += 1;
         member.sequencer.on_shard_message(
             requester.shard,
-            ToSequencer::Submit(submit),
-            &member.state,
+            &ToSequencer::Submit(submit),
+            member.state.view(),
             self.now_ms,
             1_000_000,
         );
@@ -283,6 +283,7 @@ impl TestEnsemble {
         );
         let owner = self.members[&requester.server]
             .state
+            .view()
             .session(session)
             .unwrap()
             .owner;
@@ -302,6 +303,7 @@ impl TestEnsemble {
         );
         let sessions = self.members[&requester.server]
             .state
+            .view()
             .sessions()
             .map(|(id, _)| id);
         sessions.max().expect("the session was just created")
@@ -311,6 +313,7 @@ impl TestEnsemble {
     fn version(&self, server: u16, path: &str) -> i32 {
         self.members[&server]
             .state
+            .view()
             .find(path)
             .expect("it was created")
             .version()
@@ -320,7 +323,9 @@ impl TestEnsemble {
         for _ in 0..ms / 10 {
             self.now_ms += 10;
             for member in self.members.values_mut() {
-                member.sequencer.tick(&member.state, self.now_ms, 1_000_000);
+                member
+                    .state
+                    .tick(&mut member.sequencer, self.now_ms, 1_000_000);
             }
             self.settle();
         }
@@ -438,8 +443,9 @@ fn a_late_request_does_not_recreate_a_session() {
     let SequencerResponse::Attached { session, .. } = ensemble.members[&1].answers[0].1 else {
         panic!("{:?}", ensemble.members[&1].answers)
     };
-    let sessions =
-        |ensemble: &TestEnsemble| [1, 2, 3].map(|id| ensemble.members[&id].state.session_count());
+    let sessions = |ensemble: &TestEnsemble| {
+        [1, 2, 3].map(|id| ensemble.members[&id].state.view().session_count())
+    };
     assert_eq!(sessions(&ensemble), [0; 3]);
     ensemble.write(
         &mut client,
@@ -486,7 +492,7 @@ fn a_late_request_does_not_recreate_a_session() {
                 1,
                 &EncodedPeerMessage::new(&forward).to_frame()[4..],
                 None,
-                state,
+                state.view(),
                 ensemble.now_ms,
                 1_000_000,
             )
@@ -592,8 +598,8 @@ fn a_local_session_moves_during_its_upgrade() {
     };
     sequencer.on_shard_message(
         0,
-        ToSequencer::Submit(create),
-        state,
+        &ToSequencer::Submit(create),
+        state.view(),
         ensemble.now_ms,
         1_000_000,
     );
@@ -614,7 +620,7 @@ fn a_local_session_moves_during_its_upgrade() {
             1,
             &EncodedPeerMessage::new(&forward).to_frame()[4..],
             None,
-            state,
+            state.view(),
             ensemble.now_ms,
             1_000_000,
         )
@@ -623,6 +629,7 @@ fn a_local_session_moves_during_its_upgrade() {
     assert_eq!(
         ensemble.members[&3]
             .state
+            .view()
             .session(session)
             .map(|session| session.owner.server),
         Some(1)
@@ -664,7 +671,7 @@ fn three_large_removals() -> (TestEnsemble, Vec<(TestClient, i64)>) {
 }
 
 fn subtrees_left(ensemble: &TestEnsemble) -> [bool; 3] {
-    ["/1", "/2", "/3"].map(|path| ensemble.members[&1].state.find(path).is_some())
+    ["/1", "/2", "/3"].map(|path| ensemble.members[&1].state.view().find(path).is_some())
 }
 
 #[test]

@@ -123,7 +123,7 @@ fn a_snapshot_of_a_corrupt_tree_is_neither_kept_nor_accepted() {
     assert!(own.list().unwrap().is_empty());
 
     // Release 0.1.0 writes such a file with valid checksums.
-    let mut file = SnapshotFile::create(&peer, 1, position).unwrap();
+    let mut file = SnapshotFile::create(&peer, 1, position.0).unwrap();
     let mut records = Vec::new();
     SnapshotEncoder::new(view).write(usize::MAX, &mut records);
     file.push(&records).unwrap();

@@ -71,7 +71,7 @@ fn an_ephemeral_create_upgrades_the_session_in_order() {
     let known = server
         .pipeline
         .tree()
-        .state()
+        .view()
         .session(session)
         .expect("the session is global");
     assert_eq!(

@@ -25,6 +25,7 @@ mod background;
 mod bounds;
 mod ensemble;
 mod epochs;
+mod execution;
 mod extension;
 mod feed;
 mod integrity;
@@ -32,7 +33,6 @@ mod kerberos;
 mod leaderless;
 mod learners;
 mod local;
-mod lookups;
 mod members;
 mod memory;
 mod replacement;
@@ -131,7 +131,7 @@ impl SoloServer {
             keeps_batches: true,
             ..SoloConfig::new(shard_config, sequencer_config)
         };
-        SoloServer::start_with(config, |config, _| config.write_lookups = config.shard == 1)
+        SoloServer::start(config)
     }
 
     fn open(&mut self, shard: usize) -> SoloClient {

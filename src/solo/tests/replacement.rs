@@ -8,7 +8,7 @@ use falconer_wire::extension::ExtensionRequest;
 
 const REPLACE: Request<'static> = Request::Extension(ExtensionRequest::Replace);
 
-fn guarded() -> SoloServer {
+pub(super) fn guarded() -> SoloServer {
     guarded_with(true)
 }
 
@@ -28,7 +28,7 @@ fn guarded_with(restore_enabled: bool) -> SoloServer {
     })
 }
 
-fn become_super(server: &mut SoloServer, client: SoloClient) {
+pub(super) fn become_super(server: &mut SoloServer, client: SoloClient) {
     let credentials = Request::Auth {
         scheme: "digest".into(),
         credentials: Some(b"super:secret"),
@@ -193,7 +193,7 @@ fn the_estimate_covers_the_new_tree_and_an_unaffordable_one_is_rejected() {
         let mut server = guarded();
         let operator = server.session(0);
         become_super(&mut server, operator);
-        let empty_bytes = server.pipeline.tree().memory_bytes();
+        let empty_bytes = server.pipeline.tree().memory().total_bytes;
         for n in 0..600 {
             let node = CreateRequest {
                 path: path(n).into(),
@@ -220,7 +220,7 @@ fn the_estimate_covers_the_new_tree_and_an_unaffordable_one_is_rejected() {
             path(3)
         );
 
-        let current = server.pipeline.tree().memory_bytes();
+        let current = server.pipeline.tree().memory().total_bytes;
         server
             .pipeline
             .sequencer_mut()

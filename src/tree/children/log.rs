@@ -123,13 +123,14 @@ impl ChildLog {
         *self.extent.count_mut(change) += 1;
     }
 
-    /// Prefetches what appending this name needs: the end of the log, or all of a full one.
+    /// Prefetches what appending a name needs: the end of the log, or all of a full one.
     #[inline]
-    pub(super) fn prefetch_for(self, mem: HeapRef<'_>, name: &str) {
-        if self.has_room_for(name) {
-            let used = usize::from(self.extent.words);
+    pub(super) fn prefetch_for(self, mem: HeapRef<'_>, name_bytes: usize) {
+        let used = usize::from(self.extent.words);
+        let end = used + entry_words(name_bytes);
+        if end <= LOG_WORDS {
             mem.prefetch_word(self.handle, 1 + used);
-            mem.prefetch_word(self.handle, used + entry_words(name.len()));
+            mem.prefetch_word(self.handle, end);
         } else {
             self.prefetch(mem);
         }

@@ -24,7 +24,7 @@ pub(super) enum ChildChange {
 }
 
 /// The fields of a node's Stat that its children determine.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct ChildStat {
     pub(super) pzxid: Zxid,
     /// Number of children ever created: ZooKeeper's internal cversion.
@@ -147,11 +147,11 @@ impl ChildList {
         merged.encode_with(mem, &changes, out, len_max);
     }
 
-    /// Prefetches what creating or deleting this child needs first.
+    /// Prefetches what creating or deleting a child needs first.
     #[inline]
-    pub(super) fn prefetch_for(self, mem: HeapRef<'_>, name: &str) {
+    pub(super) fn prefetch_for(self, mem: HeapRef<'_>, name_bytes: usize) {
         match self.log() {
-            Some(log) => log.prefetch_for(mem, name),
+            Some(log) => log.prefetch_for(mem, name_bytes),
             None => HeapBTree::<false> { top: self.object }.prefetch(mem),
         }
     }
@@ -187,6 +187,11 @@ impl ChildList {
         }
         stat.pzxid = zxid;
         ChildList::new(names, stat)
+    }
+
+    /// Returns the same names with another stat, and without a log.
+    pub(super) fn with_stat(self, heap: &mut Heap, stat: ChildStat) -> ChildList {
+        ChildList::new(self.merge(heap), stat)
     }
 
     /// For a list without a log.

@@ -315,6 +315,10 @@ unsafe impl Send for HeapReader {}
 unsafe impl Sync for HeapReader {}
 
 impl HeapReader {
+    pub(super) fn is_of_same_heap(&self, other: &HeapReader) -> bool {
+        self.base == other.base
+    }
+
     /// Returns `None` for the version being built, which changes.
     #[inline]
     pub(super) fn version(&self) -> Option<VersionId> {
@@ -349,9 +353,12 @@ pub(super) struct Heap {
     versions: VersionTracker<Arc<HeapRegion>, Retired>,
     /// Unreachable objects that are about to be freed. Empty except during `publish`.
     unreachable: Vec<Retired>,
-    /// Retired objects of the version being built, while their frees are postponed.
+    /// The objects whose retirement is postponed, and those among them that are in use again.
     postponed: Vec<HeapHandle>,
+    revived: Vec<HeapHandle>,
     postpones_frees: bool,
+    /// The size of all garbage that has been freed.
+    freed_bytes: usize,
     /// The size of the objects that are retired but not yet freed, with their headers.
     garbage_words: usize,
     /// The size of the largest object that was ever allocated.
@@ -386,7 +393,9 @@ impl Heap {
             versions: VersionTracker::new(),
             unreachable: Vec::new(),
             postponed: Vec::new(),
+            revived: Vec::new(),
             postpones_frees: false,
+            freed_bytes: 0,
             garbage_words: 0,
             largest_words: 0,
         }
@@ -424,6 +433,10 @@ impl Heap {
     /// Returns the size of the objects that only older versions reach, with their headers.
     pub(super) fn garbage_bytes(&self) -> usize {
         self.garbage_words * 8 + self.buckets.copied_bytes() + self.records.copied_bytes()
+    }
+
+    pub(super) fn freed_bytes(&self) -> usize {
+        self.freed_bytes
     }
 
     /// Returns whether more objects or chunks are waiting to be freed than the few that every
@@ -674,7 +687,9 @@ impl Heap {
     /// Retires an object that the version being built no longer reaches.
     #[inline(always)]
     pub(super) fn retire(&mut self, handle: HeapHandle) {
-        if self.is_new(handle) {
+        if self.postpones_frees {
+            self.postponed.push(handle)
+        } else if self.is_new(handle) {
             self.discard(handle)
         } else {
             self.retire_published(handle, self.mem().words(handle).len())
@@ -690,9 +705,7 @@ impl Heap {
     #[inline(never)]
     fn discard(&mut self, handle: HeapHandle) {
         debug_assert!(!self.mem().words(handle).is_empty(), "the handle is valid");
-        if self.postpones_frees {
-            self.postponed.push(handle);
-        } else if self.keep_for_reuse(handle).is_none() {
+        if self.keep_for_reuse(handle).is_none() {
             self.chunks.free(handle);
         }
     }
@@ -703,12 +716,32 @@ impl Heap {
         self.postpones_frees = true;
     }
 
+    /// Takes back a retirement that is still postponed.
+    pub(super) fn revive(&mut self, handle: HeapHandle) {
+        assert!(self.postpones_frees, "the object may have been freed");
+        self.revived.push(handle);
+    }
+
     #[inline]
     pub(super) fn resume_frees(&mut self) {
         self.postpones_frees = false;
-        while let Some(handle) = self.postponed.pop() {
-            self.discard(handle);
+        if !self.revived.is_empty() {
+            self.forget_revived();
         }
+        while let Some(handle) = self.postponed.pop() {
+            self.retire(handle);
+        }
+    }
+
+    /// Each revival cancels one retirement. An object may have been retired again after it.
+    #[cold]
+    fn forget_revived(&mut self) {
+        self.postponed.sort_unstable_by_key(|handle| handle.0);
+        self.revived.sort_unstable_by_key(|handle| handle.0);
+        let mut revived = self.revived.drain(..).peekable();
+        self.postponed
+            .retain(|handle| revived.next_if_eq(handle).is_none());
+        assert!(revived.next().is_none(), "only retired objects are revived");
     }
 
     /// Adds an unreachable object to the recently freed slots if it qualifies, and returns the
@@ -794,6 +827,7 @@ impl Heap {
 
         self.buckets.set_oldest(self.versions.oldest());
         self.records.set_oldest(self.versions.oldest());
+        let garbage_bytes = self.garbage_bytes();
         let mut unreachable = std::mem::take(&mut self.unreachable);
         for retired in unreachable.drain(..) {
             match retired {
@@ -803,6 +837,7 @@ impl Heap {
             }
         }
         self.unreachable = unreachable;
+        self.freed_bytes += garbage_bytes - self.garbage_bytes();
 
         self.chunks.release_spare(SPARE_CHUNKS);
         self.buckets.release_spare();

@@ -133,8 +133,9 @@ impl<const SLOTS: usize> Row<SLOTS> {
         prefetch::lines_for_write(std::ptr::from_ref(self).cast(), lines);
     }
 
+    /// Returns the version that has saved a copy of the row last, or else added it.
     #[inline]
-    fn changed_in(&self) -> u64 {
+    pub(crate) fn changed_in(&self) -> u64 {
         self.head.load(Acquire) >> LEN_BITS
     }
 }

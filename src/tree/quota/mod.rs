@@ -1,4 +1,4 @@
-//! Quota accounting, compatible with ZooKeeper. Prepare enforces the limits.
+//! Quota accounting, compatible with ZooKeeper. The leader enforces the limits.
 //!
 //! Creating `/zookeeper/quota/a/b/zookeeper_limits` sets a quota on the subtree `/a/b`, and the
 //! sibling `zookeeper_stats` tracks the subtree's usage. With nested quotas, a node counts only
@@ -54,16 +54,10 @@ pub struct Quota<'a> {
 
 /// The root of a limited subtree, and the paths of its limits and stats nodes.
 #[derive(Clone)]
-pub struct QuotaRoot {
+struct QuotaRoot {
     top: Arc<str>,
     limits: Arc<str>,
     stats: Arc<str>,
-}
-
-impl QuotaRoot {
-    pub fn top(&self) -> &Arc<str> {
-        &self.top
-    }
 }
 
 /// Usage changes that have not been written to a stats node yet.
@@ -229,29 +223,13 @@ impl TreeView {
     /// Returns the innermost quota that covers `path`, which need not exist. `None` if there is
     /// none or its nodes cannot be parsed.
     pub fn quota(&self, path: &str) -> Option<Quota<'_>> {
-        let root = self.quota_root(path)?;
-        let (limits, used) = self.limits_and_usage(root)?;
+        let root = self.quotas.covering(path)?;
+        let values = |path: &str| QuotaValues::parse(self.find(path)?.data()?);
         Some(Quota {
             top: &root.top,
-            limits,
-            used,
+            limits: values(&root.limits)?,
+            used: values(&root.stats)?,
         })
-    }
-
-    /// Returns the innermost quota that covers `path`.
-    pub fn quota_root(&self, path: &str) -> Option<&QuotaRoot> {
-        self.quotas.covering(path)
-    }
-
-    /// Returns `None` if a node of the quota is missing or cannot be parsed.
-    pub fn limits_and_usage(&self, root: &QuotaRoot) -> Option<(QuotaValues, QuotaValues)> {
-        let values = |path: &str| QuotaValues::parse(self.find(path)?.data()?);
-        Some((values(&root.limits)?, values(&root.stats)?))
-    }
-
-    /// Returns the path of the innermost quota that covers `path`.
-    pub fn quota_top(&self, path: &str) -> Option<&str> {
-        self.quota_root(path).map(|root| &*root.top)
     }
 
     /// Returns whether any quota is set.

@@ -14,7 +14,7 @@ use crate::id_map::IdMap;
 use crate::nodes::{BUSY_PARENT_CHANGES, ROOT};
 use crate::ordered::HeapBTree;
 use crate::owner::NodeOwner;
-use crate::path::{self, HashedPath};
+use crate::path::{self};
 use crate::records::Record;
 use falconer_wire::zxid::Zxid;
 
@@ -310,7 +310,9 @@ fn register(state: &mut TreeState, handle: HeapHandle, path: &str) -> LoadResult
         root.ephemeral_count += 1;
     }
     state.view.quotas.node_created(path);
-    state.after_stat_change(handle, HashedPath::of(path));
+    let node = state.node(handle);
+    let (fields, children) = (node.node().fields(), node.child_stat());
+    state.add_stat(&fields, children, path::hash(path));
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Tests that an inconsistent multi leaves no trace.
+//! Tests that an inconsistent multi leaves no trace, and neither do writes that are reverted.
 
 use crate::model::{OwnedChange, OwnedOp, batch_of};
 use crate::owner::NodeOwner;
@@ -115,12 +115,15 @@ fn describe_subtree(view: &TreeView, node: NodeRef<'_>, out: &mut String) {
 
 /// Returns everything that a client or a peer can observe.
 fn describe(view: &TreeView) -> String {
-    let weight = view.session(SESSION).unwrap().ephemeral_weight();
+    let sessions: Vec<_> = view
+        .sessions()
+        .map(|(id, session)| (id, session.owner, session.ephemeral_weight()))
+        .collect();
     let sums = (
         view.node_count(),
         view.data_bytes(),
         view.ephemeral_count(),
-        weight,
+        sessions,
     );
     let mut out = format!(
         "{:?} {sums:?} {:?}\n",
@@ -282,4 +285,61 @@ fn a_multi_finds_the_stats_node_that_its_earlier_change_has_moved() {
 
     assert!(state.find(STATS).is_none());
     assert_eq!(state.scrub(), Ok(()));
+}
+
+fn random_op(state: &TreeState, rng: &mut SimRng) -> OwnedOp {
+    let session = SESSION + rng.below(2) as i64;
+    match rng.below(20) {
+        0 | 1 => OwnedOp::CreateSession(session),
+        2 => OwnedOp::Attach(session),
+        3 => OwnedOp::Close(session),
+        _ => OwnedOp::One(random_change(state, rng)),
+    }
+}
+
+/// The oracle is a second tree that never sees the reverted writes. Later writes must have the same
+/// effects on both, which checks what no view shows: the reap index, the ACL counts and the numbers.
+#[test]
+fn reverted_writes_leave_no_trace() {
+    let mut rng = SimRng::new(2);
+    let mut state = TreeState::new(true);
+    let mut oracle = TreeState::new(true);
+    let sorted_reaped = |tree: &TreeState| {
+        reaped(tree).map(|mut paths| {
+            paths.sort();
+            paths
+        })
+    };
+
+    for round in 0..1500 {
+        if round == 300 {
+            state.start_counting_sets();
+            oracle.start_counting_sets();
+        }
+        let committed = state.publish();
+        let before = describe(&committed);
+
+        for _ in 0..rng.below(30) {
+            let op = random_op(&state, &mut rng);
+            apply(&mut state, &op);
+            if rng.chance(2) {
+                state.start_counting_sets();
+            }
+            if rng.chance(20) {
+                state.publish();
+            }
+        }
+        state.revert_to(&committed);
+
+        assert_eq!(describe(&committed), before, "the view is unchanged");
+        assert_eq!(describe(&state), describe(&oracle), "round {round}");
+        assert_eq!(sorted_reaped(&state), sorted_reaped(&oracle));
+        assert_eq!(state.applied(), oracle.applied());
+        assert_eq!(state.publish().scrub(), Ok(()));
+
+        for _ in 0..rng.below(6) {
+            let op = random_op(&oracle, &mut rng);
+            assert_eq!(apply(&mut state, &op), apply(&mut oracle, &op));
+        }
+    }
 }

@@ -11,7 +11,7 @@ pub mod scan;
 mod set_watches;
 
 pub use lists::{AclList, OPEN_ACL, StringList};
-pub use multi::MultiOps;
+pub use multi::{MultiOps, MultiShape};
 pub use set_watches::{SetWatches, SetWatchesCursor, WatchList};
 
 use crate::create_mode::CreateMode;

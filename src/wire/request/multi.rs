@@ -18,7 +18,35 @@ pub struct MultiOps<'a> {
     pub removes_subtree: bool,
 }
 
+/// All that validation has found out about a multi, so that a copy of its bytes needs none.
+#[derive(Clone, Copy, Debug)]
+pub struct MultiShape {
+    bytes: usize,
+    pub count: usize,
+    removes_subtree: bool,
+}
+
+impl MultiShape {
+    /// `body` is a copy of the validated record.
+    #[inline]
+    pub fn with(self, body: &[u8]) -> MultiOps<'_> {
+        MultiOps {
+            raw: &body[..self.bytes],
+            count: self.count,
+            removes_subtree: self.removes_subtree,
+        }
+    }
+}
+
 impl<'a> MultiOps<'a> {
+    pub fn shape(&self) -> MultiShape {
+        MultiShape {
+            bytes: self.raw.len(),
+            count: self.count,
+            removes_subtree: self.removes_subtree,
+        }
+    }
+
     /// Returns the encoded size of the operations.
     pub fn encoded_bytes(&self) -> usize {
         self.raw.len()

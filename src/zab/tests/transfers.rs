@@ -64,7 +64,7 @@ fn an_operator_transfers_leadership() {
             "an observer and an unknown server cannot lead"
         );
         assert_eq!(net.zab(old).start_transfer(server), TransferOutcome::Begun);
-        assert!(net.zab(old).is_yielding());
+        assert!(net.zab(old).is_transferring());
         net.wait(20);
         assert_eq!(net.leader(), Some((server, epoch + 1)));
         assert_eq!(
@@ -86,10 +86,10 @@ fn a_transfer_is_abandoned_if_the_successor_does_not_catch_up() {
         TransferOutcome::Begun
     );
     net.wait(200);
-    assert!(net.zab(old).is_yielding());
+    assert!(net.zab(old).is_transferring());
     net.wait(200);
     assert_eq!(
-        (net.leader(), net.zab(old).is_yielding()),
+        (net.leader(), net.zab(old).is_transferring()),
         (Some((old, epoch)), false)
     );
 }

@@ -195,7 +195,7 @@ impl Server {
     /// See `Sequencer::proposes`.
     pub fn proposes(&self) -> bool {
         self.is_established()
-            && !self.zab.0.is_yielding()
+            && !self.zab.0.is_transferring()
             && self.reconfig.is_none()
             && self.zab.0.is_voter()
     }
@@ -321,7 +321,7 @@ impl Server {
                 .is_some()
         {
             self.propose(Op::MembersSettled, shared);
-        } else if self.zab.0.is_yielding()
+        } else if self.zab.0.is_transferring()
             && self.reconfig.is_none()
             && self.zab.0.appended().zxid == self.zab.0.committed()
         {

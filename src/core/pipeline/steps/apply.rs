@@ -1,84 +1,90 @@
-//! Applies committed batches to the `TreeState`, strictly in order.
+//! Passes committed batches to the shards, strictly in order.
 //!
-//! Most are applied inline. A batch that changes very many nodes would stall reads on the
-//! pipeline's core, so the `TreeState` is lent to a background thread for it. Until it returns, the
-//! pipeline pauses while the shard on its core keeps running. The same applies while a leader
-//! validates such a transaction.
+//! A batch that this server has executed as the leader is passed on as it is. Any other is applied to
+//! the `TreeState` first, mostly inline. One that changes very many nodes would stall reads on the
+//! pipeline's core, so it goes to the apply stage. Until the state returns, the pipeline pauses while
+//! the shard on its core keeps running.
 
 use super::iteration::Pipeline;
 use crate::cost::nodes_of_steps;
 use crate::handoff::committed::{BatchTimes, CommittedBatch};
-use crate::pipeline::effects::{PipelineEffect, ShardMessage};
-use crate::pipeline::work::tree_tasks::LargeBatch;
-use crate::pipeline::work::{BackgroundTask, ValidationTask};
-use crate::sequencer::ValidationResult;
-use falconer_tree::TreeState;
+use crate::pipeline::effects::ShardMessage;
+use crate::pipeline::tree::JobResult;
+use crate::pipeline::work::TreeJob;
 use falconer_wire::batch::Batch;
+use falconer_wire::mutant;
 use std::sync::Arc;
 
 impl Pipeline {
-    /// Validates the sequencer's pending large request, if any.
-    pub(super) fn check_long_request(&mut self) {
-        if self.config.large_step_nodes.is_some() && self.sequencer.has_queued_check() {
-            self.recall_state();
-        }
-        if self.is_busy() {
-            return;
-        }
-        let Some(check) = self.sequencer.next_check() else {
-            return;
-        };
-        if self.config.large_step_nodes.is_some() {
-            self.effects
-                .push_back(PipelineEffect::Work(BackgroundTask::Check(Box::new(
-                    ValidationTask {
-                        state: self.tree.lend(),
-                        check,
-                    },
-                ))));
-        } else {
-            self.sequencer.checked(check.run(self.tree.view()));
-        }
-    }
-
-    pub(super) fn on_validated(&mut self, state: Box<TreeState>, checked: ValidationResult) {
-        self.tree.take_back(state, None);
-        self.sequencer.checked(checked);
-        self.publish_unapplied();
-    }
-
-    /// Applies a committed batch and publishes it to the shards, now or when a background thread
-    /// finishes.
+    /// Publishes a committed batch to the shards, now or when the tree has it.
     pub(super) fn publish(&mut self, batch: Arc<Batch>, times: Option<BatchTimes>) {
-        if self.try_stage(&batch, times) {
-            return;
+        if !self.unapplied.is_empty() {
+            return self.unapplied.push_back(batch);
         }
-        if self.tree.is_lent() || !self.unapplied.is_empty() {
+        if let Some(committed) = self.tree.commit_executed(&batch, &self.recipients) {
+            return self.send_to_shards(committed.timed(times));
+        }
+        if self.tree.is_ahead() || self.apply_stage.is_executing() {
             self.unapplied.push_back(batch);
-        } else if batch.replaces_tree() {
-            self.begin_replacement(batch);
-        } else if self
-            .config
-            .large_step_nodes
-            .is_some_and(|nodes| nodes_of_steps(self.tree.state(), &batch) >= nodes)
-        {
-            self.unapplied.push_back(batch.clone());
-            let step = LargeBatch {
-                state: self.tree.lend(),
-                batch,
-                times,
-                boot: self.config.boot,
-                server: self.config.server,
-                feed: self.feed.clone(),
-            };
-            self.effects
-                .push_back(PipelineEffect::Work(BackgroundTask::Apply(step)));
-        } else {
-            let committed =
-                self.tree
-                    .apply(batch, self.config.boot, self.config.server, &self.feed);
-            self.shard_messages
-                .push_back(ShardMessage::Batch(Arc::new(committed.timed(times))));
+            return self.revert();
+        }
+        if !self.try_stream_batch(&batch, times) {
+            self.apply(batch, times);
+        }
+    }
+
+    /// Takes the writes of a lost leadership out of the tree. That passes over all its tables, so it
+    /// is never done inline.
+    fn revert(&mut self) {
+        if self.tree.is_lent() {
+            falconer_wire::mark!("tree recalled to revert uncommitted writes");
+            return self.recall_state();
+        }
+        let job = self.tree.revert_job();
+        self.run_at_stage(job, None);
+    }
+
+    fn apply(&mut self, batch: Arc<Batch>, times: Option<BatchTimes>) {
+        let Some(state) = self.tree.executed_state() else {
+            return self.unapplied.push_back(batch);
+        };
+        if batch.replaces_tree() {
+            return self.begin_replacement(batch);
+        }
+
+        let large_step_nodes = self.config.large_step_nodes;
+        if large_step_nodes.is_some_and(|nodes| nodes_of_steps(state, &batch) >= nodes) {
+            return self.run_at_stage(TreeJob::Apply(batch), times);
+        }
+        let result = self.tree.run(TreeJob::Apply(batch), &self.recipients);
+        self.on_job_result(result, times);
+    }
+
+    pub(super) fn on_job_result(&mut self, result: JobResult, times: Option<BatchTimes>) {
+        match result {
+            JobResult::Committed(committed) => self.send_to_shards(committed.timed(times)),
+            JobResult::Executed(report) => {
+                for batch in &report.batches {
+                    self.apply_stage.note_load(batch);
+                    if mutant!(PublishesBeforeCommit) {
+                        self.publish(Arc::new(batch.clone()), None);
+                    }
+                }
+                self.sequencer.on_executed(report);
+            }
+            JobResult::Reverted => falconer_wire::mark!("uncommitted writes reverted"),
+        }
+    }
+
+    pub(super) fn send_to_shards(&mut self, committed: CommittedBatch) {
+        self.shard_messages
+            .push_back(ShardMessage::Batch(Arc::new(committed)));
+    }
+
+    /// Publishes the batches that have waited for the tree.
+    pub(super) fn publish_unapplied(&mut self) {
+        for batch in std::mem::take(&mut self.unapplied) {
+            self.publish(batch, None);
         }
     }
 
@@ -92,37 +98,13 @@ impl Pipeline {
             }
         });
         applied
-            .chain(self.apply_stage.in_flight())
+            .chain(self.apply_stage.batches())
             .chain(&self.unapplied)
     }
 
-    /// Returns whether the pipeline waits for the background thread that has the `TreeState`. If
-    /// so, iterations do nothing until the next [`Pipeline::on_task_done`].
+    /// Returns whether the pipeline waits for the thread that has the `TreeState`. If so, iterations
+    /// do nothing until the next [`Pipeline::on_task_done`].
     pub fn is_busy(&self) -> bool {
         self.tree.is_lent() && !self.apply_stage.overlaps()
-    }
-
-    /// Handles a large batch that a background thread has applied.
-    pub(super) fn on_applied(&mut self, state: Box<TreeState>, committed: CommittedBatch) {
-        self.tree.take_back(state, Some(&committed));
-        if self.installing.is_some() {
-            // A newer snapshot from a peer has arrived in the meantime.
-            return self.swap_when_ready();
-        }
-        self.unapplied.pop_front();
-        self.publish_and_continue(committed);
-    }
-
-    /// Publishes a batch that was applied in the background, then the batches queued behind it.
-    pub(super) fn publish_and_continue(&mut self, committed: CommittedBatch) {
-        self.shard_messages
-            .push_back(ShardMessage::Batch(Arc::new(committed)));
-        self.publish_unapplied();
-    }
-
-    pub(super) fn publish_unapplied(&mut self) {
-        for batch in std::mem::take(&mut self.unapplied) {
-            self.publish(batch, None);
-        }
     }
 }

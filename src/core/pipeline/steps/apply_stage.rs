@@ -1,24 +1,23 @@
-//! The apply stage: applies committed batches on another thread while the pipeline orders the next
-//! ones.
+//! The apply stage: another thread that changes the tree while the pipeline does the ordering and the
+//! I/O. It executes a leader's requests, and applies a follower's committed batches.
 //!
-//! The pipeline lends the `TreeState` with the first large batch and then streams every batch to
-//! it. Meanwhile the sequencer validates against the last view that came back, and its overlay
-//! covers all later transactions. Under light load the state is recalled, because two thread
-//! switches take longer than applying a small batch. It is also recalled for work that needs more
-//! than a view.
+//! The pipeline lends the `TreeState` after a large batch, and then streams every job to the stage.
+//! Under light load the state is recalled, because two thread switches take longer than a small job.
+//! It is also recalled for work that needs more than a view.
 //!
-//! A server without a core for the stage uses it only to catch up. Its log is then written while
-//! the tree is built, instead of in turns.
+//! A server without a core for the stage streams only to catch up. Its log is then written while the
+//! tree is built, instead of in turns. Any server sends single jobs that would take too long inline.
 //!
 //! ```text
-//! Home ── large batch ──> Streaming ── recall ──> Returning ── StageResult with the state ──> Home
+//! Home ── load ──> Streaming ── recall ──> Returning ── StageResult with the state ──> Home
+//!   └───────────── one long job ──────────────^
 //! ```
 
 use super::iteration::Pipeline;
 use crate::handoff::committed::BatchTimes;
-use crate::pipeline::effects::{PipelineEffect, ShardMessage};
-use crate::pipeline::work::BackgroundTask;
-use crate::pipeline::work::stage::{Outcome, StageResult, StageTask, Step};
+use crate::pipeline::effects::PipelineEffect;
+use crate::pipeline::work::stage::{StageResult, StageTask};
+use crate::pipeline::work::{BackgroundTask, TreeJob};
 use falconer_wire::batch::Batch;
 use falconer_zab::RoleStatus;
 use std::collections::VecDeque;
@@ -27,7 +26,7 @@ use std::sync::Arc;
 /// When the apply stage is used.
 #[derive(Clone, Copy, Debug)]
 pub struct ApplyStageConfig {
-    /// Size from which a batch is worth sending to the stage.
+    /// Size from which a batch or a run of requests is worth sending to the stage.
     pub batch_bytes_min: usize,
     /// Size of the unapplied batches at which the pipeline waits for the stage.
     pub backlog_bytes_max: usize,
@@ -46,15 +45,14 @@ impl Default for ApplyStageConfig {
 /// How a server uses the apply stage.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ApplyStageOptions {
-    /// Without a core of its own, the stage is used only to catch up.
+    /// Without a core of its own, the stage gets a stream only to catch up.
     pub has_core: bool,
     pub config: ApplyStageConfig,
 }
 
-/// From this many batches at the stage, one to apply and one to go on with, a leader lets its open
-/// batch grow. A further batch would only wait, and one large batch copies fewer parts of the tree
-/// than several small ones.
-const BACKLOG_BATCHES: usize = 2;
+/// The runs of requests at the stage: one to execute, and enough to go on with until the pipeline
+/// has sent more. A batch that the log asks for is closed behind them, so there should be few.
+const RUNS_MAX: usize = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 enum Phase {
@@ -64,17 +62,24 @@ enum Phase {
     Returning,
 }
 
+/// A job that was sent and has not come back.
+enum SentJob {
+    Apply(Arc<Batch>, Option<BatchTimes>),
+    Execute,
+    Revert,
+}
+
 /// The pipeline's record of the apply stage.
 #[derive(Default)]
 pub(super) struct ApplyStage {
     options: ApplyStageOptions,
     phase: Phase,
-    /// Batches that were sent and have not come back, and their total size.
-    in_flight: VecDeque<Arc<Batch>>,
+    in_flight: VecDeque<SentJob>,
+    /// The size of the batches in flight.
     in_flight_bytes: usize,
-    /// A large batch was sent since the last tick.
+    /// There was a large batch since the last tick.
     is_loaded: bool,
-    /// The state is not lent again before the next tick, which needs it.
+    /// The state is not streamed to again before the next tick, which needs it.
     is_reserved: bool,
 }
 
@@ -86,29 +91,60 @@ impl ApplyStage {
         }
     }
 
+    pub(super) fn is_streaming(&self) -> bool {
+        self.phase == Phase::Streaming
+    }
+
     /// Returns whether the state is lent to the stage and the pipeline may keep running.
     pub(super) fn overlaps(&self) -> bool {
-        self.phase == Phase::Streaming
-            && self.in_flight_bytes < self.options.config.backlog_bytes_max
+        self.is_streaming() && self.in_flight_bytes < self.options.config.backlog_bytes_max
     }
 
-    /// See [`BACKLOG_BATCHES`].
-    pub(super) fn is_backlogged(&self) -> bool {
-        self.in_flight.len() >= BACKLOG_BATCHES
+    /// Returns whether the stage takes another run of requests.
+    pub(super) fn has_room(&self) -> bool {
+        self.is_streaming() && self.in_flight.len() < RUNS_MAX
     }
 
-    pub(super) fn in_flight(&self) -> impl Iterator<Item = &Arc<Batch>> {
-        self.in_flight.iter()
+    pub(super) fn job_bytes_min(&self) -> usize {
+        self.options.config.batch_bytes_min
+    }
+
+    /// Returns the committed batches that the stage has yet to apply.
+    pub(super) fn batches(&self) -> impl Iterator<Item = &Arc<Batch>> {
+        self.in_flight.iter().filter_map(|job| match job {
+            SentJob::Apply(batch, _) => Some(batch),
+            SentJob::Execute | SentJob::Revert => None,
+        })
     }
 
     pub(super) fn is_applying(&self) -> bool {
-        !self.in_flight.is_empty()
+        self.in_flight_bytes > 0
     }
 
-    /// Forgets the batches in flight, which a peer's snapshot has made obsolete.
+    /// Committed batches wait for the requests in flight, so those are always the last jobs.
+    pub(super) fn is_executing(&self) -> bool {
+        matches!(self.in_flight.back(), Some(SentJob::Execute))
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight.is_empty()
+    }
+
+    /// Returns whether the batch is large.
+    pub(super) fn note_load(&mut self, batch: &Batch) -> bool {
+        let is_large = batch.bytes().len() >= self.options.config.batch_bytes_min;
+        self.is_loaded |= is_large;
+        is_large
+    }
+
+    /// Forgets the jobs in flight, which a peer's snapshot has made obsolete.
     pub(super) fn abandon(&mut self) {
         self.in_flight.clear();
         self.in_flight_bytes = 0;
+    }
+
+    fn can_start_stream(&self) -> bool {
+        self.phase == Phase::Home && !self.is_reserved
     }
 }
 
@@ -118,47 +154,39 @@ impl Pipeline {
         self.apply_stage.options.has_core
     }
 
-    /// Returns whether the load is high enough that committed batches go to the apply stage.
+    /// Returns whether the load is high enough that all jobs go to the apply stage.
     pub fn is_using_apply_stage(&self) -> bool {
-        self.apply_stage.phase == Phase::Streaming
+        self.apply_stage.is_streaming()
     }
 
-    /// Sends the next committed batch to the stage. Returns false if the caller must apply or queue
-    /// it.
-    pub(super) fn try_stage(&mut self, batch: &Arc<Batch>, times: Option<BatchTimes>) -> bool {
-        let may_stage = self.has_apply_stage() || self.is_catching_up();
-        if !may_stage || batch.replaces_tree() || !self.unapplied.is_empty() {
+    pub(super) fn should_stream_requests(&self) -> bool {
+        let stage = &self.apply_stage;
+        stage.is_streaming()
+            || (self.has_apply_stage() && stage.is_loaded && stage.can_start_stream())
+    }
+
+    /// Streams the next committed batch. Returns false if the caller must apply or queue it.
+    pub(super) fn try_stream_batch(
+        &mut self,
+        batch: &Arc<Batch>,
+        times: Option<BatchTimes>,
+    ) -> bool {
+        let may_stream = self.has_apply_stage() || self.is_catching_up();
+        if !may_stream || batch.replaces_tree() {
             self.recall_state();
             return false;
         }
+
         let stage = &mut self.apply_stage;
-        let is_large = batch.bytes().len() >= stage.options.config.batch_bytes_min;
-        let state = match stage.phase {
-            Phase::Streaming => None,
-            Phase::Home if is_large && !stage.is_reserved && !self.tree.is_lent() => {
-                Some(self.tree.lend())
+        let is_large = stage.note_load(batch);
+        let streams = stage.is_streaming() || (is_large && stage.can_start_stream());
+        if streams {
+            if !self.has_apply_stage() {
+                falconer_wire::mark!("apply stage used to catch up");
             }
-            Phase::Home | Phase::Returning => return false,
-        };
-        if !stage.options.has_core {
-            falconer_wire::mark!("apply stage used to catch up");
+            self.stream(TreeJob::Apply(batch.clone()), times);
         }
-        stage.phase = Phase::Streaming;
-        stage.is_loaded |= is_large;
-        stage.in_flight_bytes += batch.bytes().len();
-        stage.in_flight.push_back(batch.clone());
-        let boot = self.config.boot;
-        let server = self.config.server;
-        let feed = self.feed.clone();
-        self.send_to_stage(Step::Apply {
-            state,
-            batch: batch.clone(),
-            times,
-            boot,
-            server,
-            feed,
-        });
-        true
+        streams
     }
 
     fn is_catching_up(&self) -> bool {
@@ -169,19 +197,45 @@ impl Pipeline {
             )
     }
 
-    fn send_to_stage(&mut self, step: Step) {
-        self.effects
-            .push_back(PipelineEffect::Work(BackgroundTask::Stage(StageTask(step))));
+    /// Sends a job, and leaves the state at the stage.
+    pub(super) fn stream(&mut self, job: TreeJob, times: Option<BatchTimes>) {
+        self.send_to_stage(Some(job), times, Phase::Streaming);
     }
 
-    /// Asks the stage for the state, if it has it. The pipeline pauses until the state is back, and
+    /// Sends a job, and pauses until it is done.
+    pub(super) fn run_at_stage(&mut self, job: TreeJob, times: Option<BatchTimes>) {
+        self.send_to_stage(Some(job), times, Phase::Returning);
+    }
+
+    /// Asks the stage for the state, if it streams. The pipeline pauses until the state is back, and
     /// keeps it until the next tick.
     pub(super) fn recall_state(&mut self) {
-        if self.apply_stage.phase == Phase::Streaming {
-            self.apply_stage.phase = Phase::Returning;
+        if self.apply_stage.is_streaming() {
             self.apply_stage.is_reserved = true;
-            self.send_to_stage(Step::Return);
+            self.send_to_stage(None, None, Phase::Returning);
         }
+    }
+
+    fn send_to_stage(&mut self, job: Option<TreeJob>, times: Option<BatchTimes>, phase: Phase) {
+        let stage = &mut self.apply_stage;
+        let was_home = std::mem::replace(&mut stage.phase, phase) == Phase::Home;
+        stage.in_flight.extend(job.as_ref().map(|job| match job {
+            TreeJob::Apply(batch) => SentJob::Apply(batch.clone(), times),
+            TreeJob::Execute(..) => SentJob::Execute,
+            TreeJob::Revert(_) => SentJob::Revert,
+        }));
+        if let Some(TreeJob::Apply(batch)) = &job {
+            stage.in_flight_bytes += batch.bytes().len();
+        }
+
+        let task = StageTask {
+            lent: was_home.then(|| self.tree.lend()),
+            job,
+            recipients: self.recipients.clone(),
+            returns: phase == Phase::Returning,
+        };
+        self.effects
+            .push_back(PipelineEffect::Work(BackgroundTask::Stage(Box::new(task))));
     }
 
     /// Recalls the state if the load has dropped or `is_needed`. Call at each tick.
@@ -193,37 +247,50 @@ impl Pipeline {
     }
 
     pub(super) fn on_staged(&mut self, result: StageResult) {
-        match result.0 {
-            Outcome::Applied { .. } if self.installing.is_some() => {
-                falconer_wire::mark!("staged batch discarded for a peer snapshot");
+        match result.done {
+            Some(_) if self.installing.is_some() => {
+                falconer_wire::mark!("staged job discarded for a peer snapshot");
             }
-            Outcome::Applied {
-                committed,
-                memory_bytes,
-            } => {
-                let stage = &mut self.apply_stage;
-                stage.in_flight_bytes -= stage
-                    .in_flight
-                    .pop_front()
-                    .expect("every result has its batch")
-                    .bytes()
-                    .len();
-                self.tree.advance(&committed, memory_bytes);
-                self.shard_messages
-                    .push_back(ShardMessage::Batch(committed));
+            Some(done) => {
+                let times = self.end_job();
+                let result = self.tree.on_job_done(done, &self.recipients);
+                self.on_job_result(result, times);
             }
-            Outcome::Returned(state) => {
+            None => {
                 falconer_wire::mark!("apply stage returns the tree");
-                self.apply_stage.phase = Phase::Home;
-                self.tree.take_back(state, None);
                 // The tick does the work for which the state was recalled.
                 self.next_tick_ms = 0;
-                if self.installing.is_some() {
-                    self.swap_when_ready()
-                } else {
-                    self.publish_unapplied()
-                }
             }
+        }
+
+        if let Some(writer) = result.returned {
+            self.apply_stage.phase = Phase::Home;
+            self.tree.take_back(writer);
+            if self.installing.is_some() {
+                self.swap_when_ready()
+            } else {
+                self.publish_unapplied()
+            }
+        }
+    }
+
+    /// Forgets the oldest job in flight, and returns the times of its batch.
+    fn end_job(&mut self) -> Option<BatchTimes> {
+        let stage = &mut self.apply_stage;
+        match stage
+            .in_flight
+            .pop_front()
+            .expect("every result has its job")
+        {
+            SentJob::Apply(batch, times) => {
+                stage.in_flight_bytes -= batch.bytes().len();
+                times
+            }
+            SentJob::Execute => {
+                falconer_wire::mark!("requests executed on the apply stage");
+                None
+            }
+            SentJob::Revert => None,
         }
     }
 }

@@ -118,7 +118,7 @@ impl Pipeline {
         });
         if !self
             .sequencer
-            .can_load_beside(self.tree.memory_bytes(), pointer.bytes)
+            .can_load_beside(self.tree.memory().total_bytes, pointer.bytes)
         {
             // The journal has switched, so the next run loads only the new tree.
             return self.effects.push_back(PipelineEffect::Restart);
@@ -197,7 +197,7 @@ impl Pipeline {
             self.installing = None;
             tracing::info!(zxid = %pointer.position.zxid, "loaded the leader's snapshot");
             self.postpone_scrub(now.ms);
-            self.sequencer.installed(pointer, now.ms);
+            self.sequencer.on_snapshot_installed(pointer, now.ms);
             self.drain_effects(now);
         }
     }

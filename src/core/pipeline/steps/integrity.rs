@@ -11,12 +11,11 @@
 
 use super::iteration::Pipeline;
 use super::stopping::ShutdownStage;
-use crate::handoff::committed::CommittedBatch;
 use crate::integrity::{
     Corruption, DigestMessage, DigestPoll, DigestReply, IntegrityConfig, IntegrityStats, Repair,
     ScrubSchedule,
 };
-use crate::pipeline::effects::{CoreControl, PipelineEffect, ShardMessage};
+use crate::pipeline::effects::{CoreControl, PipelineEffect};
 use crate::pipeline::inputs::ClockReading;
 use crate::sequencer::PinPressure;
 use falconer_tree::{BitFlip, TreeDamage, TreeView};
@@ -159,7 +158,7 @@ impl Pipeline {
             checks.compared_ms = now.ms;
             checks.is_comparison_requested = false;
             checks.is_confirmed = false;
-            self.send_digest_queries(self.tree.position(), self.tree.view().digest());
+            self.send_digest_queries(self.tree.position().0, self.tree.view().digest());
         }
     }
 
@@ -214,17 +213,16 @@ impl Pipeline {
         }
     }
 
-    /// Corrupts a node and publishes the result, or returns false if another thread has the tree.
+    /// Corrupts a node and publishes the result, or returns false unless the tree is idle.
     /// See [`falconer_tree::TreeState::flip_bit`].
     pub fn flip_bit(&mut self, path: &str, flip: BitFlip, pick: u32) -> bool {
-        if self.tree.is_lent() || self.installing.is_some() {
+        let Some(state) = self.tree.idle_state().filter(|_| self.installing.is_none()) else {
             return false;
+        };
+        state.flip_bit(path, flip, pick);
+        if let Some(committed) = self.tree.republish() {
+            self.send_to_shards(committed);
         }
-        self.tree.state_mut().flip_bit(path, flip, pick);
-        self.shard_messages
-            .push_back(ShardMessage::Batch(Arc::new(CommittedBatch::nothing(
-                self.tree.republish(),
-            ))));
         true
     }
 
@@ -258,9 +256,9 @@ impl Pipeline {
             }
             let holds = installing.is_none()
                 && sequencer.serves()
-                && tree.position().zxid.min(journal.durable().zxid) >= position.zxid;
+                && tree.position().zxid().min(journal.durable().zxid()) >= position.zxid;
             let compared = if mutant!(ComparesDifferentZxids) {
-                tree.position()
+                tree.position().0
             } else {
                 position
             };

@@ -1,19 +1,19 @@
 //! The write pipeline: connects the sequencer, which orders writes, to the journal, which stores
-//! them, and applies commits to the `TreeState`.
+//! them, and has them executed or applied on the `TreeState`.
 //!
 //! It runs on exactly one core. In every loop iteration the host calls [`Pipeline::on_log_written`]
 //! for each completed log write, [`Pipeline::on_task_done`] and similar methods for messages from
 //! other threads, and [`Pipeline::run_iteration`] once its shard has applied what was published.
 //! After each call the host executes the effects and delivers the shard messages.
 
-use super::apply_stage::ApplyStage;
-use super::apply_stage::ApplyStageOptions;
+use super::apply_stage::{ApplyStage, ApplyStageOptions};
 use super::commit_window::CommitWindow;
 use super::fetch_retry::FetchRetry;
 use super::install::SnapshotInstall;
 use super::integrity::IntegrityChecks;
 use super::stopping::ShutdownStage;
 use crate::feed::FeedHub;
+use crate::handoff::committed::Recipients;
 use crate::handoff::lease::ServerLease;
 use crate::integrity::IntegrityConfig;
 use crate::pipeline::backup::BackupSource;
@@ -59,8 +59,8 @@ pub struct PipelineConfig {
     pub tick_ms: u64,
     /// A secret for [`falconer_tree::TreeState::with_seed`].
     pub hash_seed: u64,
-    /// Number of changed nodes from which a batch is applied on a background thread, which then
-    /// also validates large requests. `None` if this core has no clients to delay.
+    /// Number of changed nodes from which requests and batches go to the apply stage. `None` if this
+    /// core has no clients to delay.
     pub large_step_nodes: Option<u64>,
     /// How long a small batch may wait for more transactions.
     pub commit_window_us: u64,
@@ -107,8 +107,7 @@ pub struct Pipeline {
     pub(super) installing: Option<SnapshotInstall>,
     load_permit: LoadPermit,
     pub(super) fetch_retry: FetchRetry,
-    /// Committed batches waiting for a background thread, which is validating a request or applying
-    /// the first of them.
+    /// Committed batches that wait for the tree to return, to be reverted or to be replaced.
     pub(super) unapplied: VecDeque<Arc<Batch>>,
     pub(super) apply_stage: ApplyStage,
     /// The shard whose requests the next iteration takes first.
@@ -125,6 +124,7 @@ pub struct Pipeline {
     pub(super) begun: bool,
     pub(super) stage: ShutdownStage,
     pub(super) feed: Arc<FeedHub>,
+    pub(super) recipients: Recipients,
     pub(super) integrity: IntegrityChecks,
 }
 
@@ -134,9 +134,9 @@ impl Pipeline {
             config, tree, feed, ..
         } = parts;
         let mut sequencer = Sequencer::new(parts.sequencer, parts.start, parts.lease, now_ms);
-        sequencer.restore_admissions(tree.state());
+        sequencer.restore_admissions(tree.view());
         let journal = Journal::new(parts.recovered, parts.log, parts.seed);
-        feed.set_loaded_at(journal.superblock().cluster, tree.position());
+        feed.set_loaded_at(journal.superblock().cluster, tree.position().0);
 
         let mut pipeline = Pipeline {
             config,
@@ -160,6 +160,11 @@ impl Pipeline {
             compacted_at: Zxid::ZERO,
             begun: false,
             stage: ShutdownStage::Running,
+            recipients: Recipients {
+                boot: config.boot,
+                server: config.server,
+                feed: feed.clone(),
+            },
             feed,
             integrity: IntegrityChecks::new(parts.integrity, now_ms),
         };
@@ -327,12 +332,8 @@ impl Pipeline {
         // requests are validated against the current view.
         self.sequencer
             .begin_iteration(std::iter::from_fn(|| inputs.next_receiving()), now.ms);
-        self.sequencer.view_applied(
-            self.tree.view(),
-            self.tree.memory_bytes(),
-            now.ms,
-            now.wall_ms,
-        );
+        self.sequencer
+            .on_applied(self.tree.view(), self.tree.memory(), now.ms, now.wall_ms);
         self.release_old_versions();
 
         // All input precedes the tick. It would otherwise time out a peer whose message is waiting.
@@ -345,8 +346,9 @@ impl Pipeline {
         self.drain_effects(now);
 
         // After everything that proposes, so that one log write covers it all.
-        self.check_long_request();
-        self.hold_or_release_open_batch(now);
+        let awaits_writes = self.commit_window.holds(self.sequencer.open_txns(), now.us);
+        self.sequencer.hold_open_batch(awaits_writes);
+        self.execute();
         self.append(now);
         let appended = self.journal.appended().zxid;
         self.timeline
@@ -366,21 +368,10 @@ impl Pipeline {
                 self.maintain_log(now);
             }
             self.check_integrity(now);
-            let indexed = self.tree.state_if_home();
+            let indexed = self.tree.executed_state();
             self.sequencer
                 .plan_reaping(indexed, self.next_tick_ms, now.ms, now.wall_ms);
         }
-    }
-
-    fn hold_or_release_open_batch(&mut self, now: ClockReading) {
-        let open_txns = self.sequencer.open_txns();
-        let awaits_writes = self.commit_window.holds(open_txns, now.us);
-        let awaits_stage = self.apply_stage.is_backlogged();
-        if awaits_stage && open_txns > 0 {
-            falconer_wire::mark!("open batch held for the apply stage");
-        }
-        self.sequencer
-            .hold_open_batch(awaits_writes || awaits_stage);
     }
 
     /// Asks background jobs for their views if those pin too much memory.
@@ -401,13 +392,7 @@ impl Pipeline {
     }
 
     fn take_peer_events(&mut self, inputs: &mut impl PipelineInputs, now: ClockReading) {
-        let mut prefetched = 0;
         while let Some(event) = inputs.next_peer_event() {
-            prefetched = if prefetched > 1 {
-                prefetched - 1
-            } else {
-                self.prefetch_forwarded(inputs)
-            };
             self.maintained_ms = None;
             match event {
                 PeerEvent::Up { peer, version } => {
@@ -462,14 +447,14 @@ impl Pipeline {
             self.next_tick_ms = (now.ms + 1).next_multiple_of(self.config.tick_ms);
             self.feed
                 .update_stats(|stats| stats.oldest = self.journal.history_base());
-            self.sequencer.view_tick(
+            self.sequencer.tick(
                 self.tree.view(),
-                self.tree.state_if_home(),
+                self.tree.executed_state(),
                 now.ms,
                 now.wall_ms,
             );
             self.tick_stage(self.sequencer.is_reaping_due(now.ms));
-            if self.installing.is_none() && self.shard_messages.is_empty() && !self.tree.is_lent() {
+            if self.installing.is_none() && self.shard_messages.is_empty() {
                 self.compact(now);
             }
         }
@@ -478,16 +463,15 @@ impl Pipeline {
     /// Compacts the tree. Under load each batch does part of that work; when idle, the next tick is
     /// brought forward.
     fn compact(&mut self, now: ClockReading) {
-        let is_idle = std::mem::replace(&mut self.compacted_at, self.tree.position().zxid)
+        let is_idle = std::mem::replace(&mut self.compacted_at, self.tree.position().zxid())
             == self.compacted_at;
         if let Some(committed) = self.tree.compact(is_idle) {
-            self.shard_messages
-                .push_back(ShardMessage::Batch(Arc::new(committed)));
+            self.send_to_shards(committed);
             if is_idle {
                 self.next_tick_ms = self.next_tick_ms.min(now.ms + IDLE_COMPACTION_MS);
             }
-        } else if is_idle {
-            self.tree.state_mut().drop_spares();
+        } else if is_idle && let Some(state) = self.tree.idle_state() {
+            state.drop_spares();
             self.sequencer.drop_spares();
         }
     }
@@ -529,19 +513,16 @@ impl Pipeline {
             self.journal.tick(now.ms, &mut self.journal_effects);
             self.drain_effects(now);
         }
-        self.journal.observe(
-            self.tree
-                .memory_bytes()
-                .saturating_sub(self.tree.view().pinned_bytes()) as u64,
-            now.ms,
-        );
+        self.journal
+            .observe(self.tree.memory().live_bytes() as u64, now.ms);
         self.resume_fetch_if_due(now);
         if self.installing.is_some() {
             return;
         }
 
         let snapshot = self.journal.superblock().snapshot;
-        self.sequencer.log_kept(self.journal.log_base(), snapshot);
+        self.sequencer
+            .on_log_retained(self.journal.log_base(), snapshot);
         self.journal.retain(self.sequencer.zab().held_by_others());
         self.journal
             .retain_snapshot(self.sequencer.zab().oldest_snapshot_sent());
@@ -550,11 +531,11 @@ impl Pipeline {
         let from_zxid = self
             .journal
             .durable()
-            .zxid
+            .zxid()
             .min(self.sequencer.zab().committed());
         let floor = snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);
-        // Under load the apply stage never catches up with the log.
-        let applied = self.tree.position().zxid;
+        // Under load a follower's apply stage never catches up with the log.
+        let applied = self.tree.position().zxid();
         let has_new_state = (applied >= from_zxid || self.apply_stage.is_applying())
             && from_zxid.min(applied) > floor;
         let may_snapshot = self.stage == ShutdownStage::Running
@@ -599,7 +580,7 @@ impl Pipeline {
         );
         let fits = self
             .sequencer
-            .can_load_beside(self.tree.memory_bytes(), pointer.bytes);
+            .can_load_beside(self.tree.memory().total_bytes, pointer.bytes);
         self.load_permit
             .set(fits.then_some((pointer, self.config.hash_seed)));
     }
@@ -629,8 +610,8 @@ impl Pipeline {
 
     /// Returns when the next iteration is due if no event arrives.
     pub fn wake_ms(&self, now: ClockReading) -> u64 {
-        let can_continue =
-            !self.is_busy() && self.sequencer.can_continue(self.tree.view().applied());
+        let can_continue = !self.is_busy()
+            && (self.sequencer.can_continue(self.tree.view().applied()) || self.can_execute());
         if can_continue && !falconer_wire::mutant!(SequencerWaitsForTimer) {
             now.ms
         } else if self.has_more() {

@@ -4,6 +4,7 @@
 pub(super) mod apply;
 pub(super) mod apply_stage;
 pub(super) mod commit_window;
+mod execute;
 pub(super) mod fetch_retry;
 pub(super) mod install;
 mod intake;

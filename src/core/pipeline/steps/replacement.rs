@@ -7,7 +7,7 @@
 use super::iteration::Pipeline;
 use crate::pipeline::effects::PipelineEffect;
 use crate::pipeline::work::BackgroundTask;
-use crate::pipeline::work::tree_tasks::TreeReplacement;
+use crate::pipeline::work::tree_jobs::TreeReplacement;
 use falconer_tree::TreeState;
 use falconer_tree::snapshot::SnapshotLoadError;
 use falconer_wire::batch::Batch;
@@ -60,6 +60,7 @@ impl Pipeline {
         if !self.unapplied.is_empty() {
             falconer_wire::mark!("committed batches held during a tree replacement");
         }
-        self.publish_and_continue(committed);
+        self.send_to_shards(committed);
+        self.publish_unapplied();
     }
 }

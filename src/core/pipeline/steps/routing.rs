@@ -229,7 +229,7 @@ impl Pipeline {
             TaskResult::SnapshotReceived(pointer)
                 if self
                     .sequencer
-                    .can_load_beside(self.tree.memory_bytes(), pointer.bytes) =>
+                    .can_load_beside(self.tree.memory().total_bytes, pointer.bytes) =>
             {
                 let cluster = self.journal.superblock().cluster;
                 let hash_seed = self.config.hash_seed;
@@ -264,9 +264,7 @@ impl Pipeline {
                 now.ms,
             ),
             TaskResult::Loaded(state) => self.on_loaded(state),
-            TaskResult::Applied((state, committed)) => self.on_applied(state, committed),
-            TaskResult::Staged(result) => self.on_staged(result),
-            TaskResult::Checked(done) => self.on_validated(done.0, done.1),
+            TaskResult::Staged(result) => self.on_staged(*result),
             TaskResult::Replaced(made) => self.on_replaced(made),
             TaskResult::BatchesRead { token, batches } => self
                 .sequencer

@@ -3,6 +3,7 @@
 use super::iteration::Pipeline;
 use crate::sequencer::SequencerStatus;
 use falconer_log::superblock::Superblock;
+use falconer_wire::positions::DurablePosition;
 use falconer_wire::zxid::Zxid;
 use falconer_zab::RoleStatus;
 use falconer_zab::peer::ReplicationView;
@@ -68,16 +69,16 @@ impl Pipeline {
         self.journal.superblock()
     }
 
-    /// Returns the zxid up to which the log is durable.
-    pub fn durable(&self) -> Zxid {
-        self.journal.durable().zxid
+    pub fn durable(&self) -> DurablePosition {
+        self.journal.durable()
     }
 
     // ---- for peer links
 
     /// Returns the state that decides which peers this server links with.
     pub fn replication_view(&self) -> ReplicationView<'_> {
-        self.sequencer.replication_view(self.durable() > Zxid::ZERO)
+        self.sequencer
+            .replication_view(self.durable().zxid() > Zxid::ZERO)
     }
 
     /// Returns how long a peer link may receive nothing before it is closed.

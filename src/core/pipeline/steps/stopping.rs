@@ -89,7 +89,7 @@ impl Pipeline {
     /// marked as durable.
     pub fn is_settled(&self) -> bool {
         let written = self.journal.ready()
-            && self.journal.durable() == self.journal.appended()
+            && self.journal.durable().0 == self.journal.appended()
             && self.journal.is_written_down();
         let quiet = self.journal.deadline_ms().is_none() || self.journal.space_low();
         self.stage == ShutdownStage::Leaving
@@ -98,6 +98,6 @@ impl Pipeline {
             && self.sequencer.zab().has_left()
             && self.shard_messages.is_empty()
             && !self.is_busy()
-            && !self.apply_stage.is_applying()
+            && self.apply_stage.is_idle()
     }
 }

@@ -7,10 +7,10 @@
 mod receive;
 pub(super) mod stage;
 mod task;
-pub(super) mod tree_tasks;
+pub(super) mod tree_jobs;
 mod worker;
 
 pub use receive::LoadPermit;
-pub(super) use task::ValidationTask;
 pub use task::{BackgroundTask, FatalDiskError, SnapshotSource, TaskLane, TaskResult};
+pub use tree_jobs::TreeJob;
 pub use worker::LaneWorker;

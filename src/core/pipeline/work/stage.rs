@@ -1,62 +1,33 @@
 //! What runs on the thread of the apply stage. `steps::apply_stage` decides when it is used.
 
-use crate::feed::FeedHub;
-use crate::handoff::committed::{BatchTimes, CommittedBatch};
-use crate::pipeline::tree::apply_batch;
-use falconer_tree::TreeState;
-use falconer_wire::batch::Batch;
-use std::sync::Arc;
+use super::tree_jobs::{JobDone, TreeJob, TreeWriter};
+use crate::handoff::committed::Recipients;
 
 /// A task for the thread of the apply stage.
-pub struct StageTask(pub(crate) Step);
-
-pub(crate) enum Step {
-    /// `state` is set in the first task of a stream.
-    Apply {
-        state: Option<Box<TreeState>>,
-        batch: Arc<Batch>,
-        times: Option<BatchTimes>,
-        boot: u32,
-        server: u16,
-        feed: Arc<FeedHub>,
-    },
-    Return,
+pub struct StageTask {
+    /// Set in the first task after the writer was at home.
+    pub(crate) lent: Option<Box<TreeWriter>>,
+    pub(crate) job: Option<TreeJob>,
+    pub(crate) recipients: Recipients,
+    /// The writer goes back with the result.
+    pub(crate) returns: bool,
 }
 
 /// The result of a [`StageTask`].
-pub struct StageResult(pub(crate) Outcome);
-
-pub(crate) enum Outcome {
-    Applied {
-        committed: Arc<CommittedBatch>,
-        memory_bytes: usize,
-    },
-    Returned(Box<TreeState>),
+pub struct StageResult {
+    pub(crate) done: Option<JobDone>,
+    pub(crate) returned: Option<Box<TreeWriter>>,
 }
 
 impl StageTask {
-    /// Runs the task. `held` keeps the state between the tasks of a stream.
-    pub(super) fn run(self, held: &mut Option<Box<TreeState>>) -> StageResult {
-        StageResult(match self.0 {
-            Step::Apply {
-                state,
-                batch,
-                times,
-                boot,
-                server,
-                feed,
-            } => {
-                let state = held.get_or_insert_with(|| {
-                    state.expect("the first task of a stream carries the state")
-                });
-                let committed =
-                    Arc::new(apply_batch(state, batch, boot, server, &feed).timed(times));
-                Outcome::Applied {
-                    committed,
-                    memory_bytes: state.memory_bytes(),
-                }
-            }
-            Step::Return => Outcome::Returned(held.take().expect("only a lent state is recalled")),
-        })
+    /// Runs the task. `held` keeps the writer between the tasks of a stream.
+    pub fn run(self, held: &mut Option<Box<TreeWriter>>) -> Box<StageResult> {
+        let writer = held.get_or_insert_with(|| {
+            self.lent
+                .expect("the first task of a stream carries the writer")
+        });
+        let done = self.job.map(|job| writer.run(job, &self.recipients));
+        let returned = held.take_if(|_| self.returns);
+        Box::new(StageResult { done, returned })
     }
 }

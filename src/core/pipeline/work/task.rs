@@ -1,10 +1,8 @@
 //! The tasks that the pipeline gives to background threads, and their results.
 
 use super::stage::{StageResult, StageTask};
-use super::tree_tasks::{LargeBatch, TreeReplacement};
-use crate::handoff::committed::CommittedBatch;
+use super::tree_jobs::TreeReplacement;
 use crate::pipeline::load::LoadError;
-use crate::sequencer::{ValidationJob, ValidationResult};
 use falconer_log::disk::Errno;
 use falconer_log::reader::{LogReadError, LogReaderMap};
 use falconer_log::repair::{CorruptRange, MissingBatch};
@@ -13,6 +11,7 @@ use falconer_log::{DiskFailure, LogJob};
 use falconer_tree::snapshot::SnapshotLoadError as BadTree;
 use falconer_tree::{TreeState, TreeView};
 use falconer_wire::batch::{Batch, LogPosition};
+use falconer_wire::positions::AppliedPosition;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -42,9 +41,7 @@ pub enum BackgroundTask {
         cluster: u128,
         hash_seed: u64,
     },
-    Check(Box<ValidationTask>),
-    Apply(LargeBatch),
-    Stage(StageTask),
+    Stage(Box<StageTask>),
     /// Build a replacement tree from the data staged in the current one.
     Replace(TreeReplacement),
     /// Read the batches after this position, for a lagging peer.
@@ -76,7 +73,7 @@ pub enum BackgroundTask {
 /// The input of a local snapshot.
 pub struct SnapshotSource {
     pub view: Arc<TreeView>,
-    pub position: LogPosition,
+    pub position: AppliedPosition,
     pub cluster: u128,
     /// Cleared to cancel the snapshot.
     pub still: Arc<AtomicBool>,
@@ -89,24 +86,9 @@ impl BackgroundTask {
             BackgroundTask::ReadBatches { .. }
             | BackgroundTask::ReadChunk { .. }
             | BackgroundTask::FindRepairBatch { .. } => TaskLane::Peers,
-            BackgroundTask::Check(_) | BackgroundTask::Apply(_) | BackgroundTask::Stage(_) => {
-                TaskLane::Tree
-            }
+            BackgroundTask::Stage(_) => TaskLane::Tree,
             _ => TaskLane::Snapshots,
         }
-    }
-}
-
-/// A large request, and the `TreeState` to validate it against.
-pub struct ValidationTask {
-    pub(crate) state: Box<TreeState>,
-    pub(crate) check: ValidationJob,
-}
-
-impl ValidationTask {
-    pub fn run(self) -> TaskResult {
-        let checked = self.check.run(&self.state);
-        TaskResult::Checked(Box::new((self.state, checked)))
     }
 }
 
@@ -129,9 +111,7 @@ pub enum TaskResult {
     /// It also loads, and matches the tree digest that it records.
     SnapshotVerified(SnapshotPointer),
     Loaded(Box<TreeState>),
-    Checked(Box<(Box<TreeState>, ValidationResult)>),
-    Applied((Box<TreeState>, CommittedBatch)),
-    Staged(StageResult),
+    Staged(Box<StageResult>),
     Replaced(Result<Box<TreeState>, BadTree>),
     /// `None`: the log does not contain this position, so the peer needs a snapshot.
     BatchesRead {

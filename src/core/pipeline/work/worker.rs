@@ -2,13 +2,14 @@
 
 use super::receive::{LoadPermit, SnapshotReceiver, report_leftover};
 use super::task::{BackgroundTask, FatalDiskError, SnapshotSource, TaskResult};
+use super::tree_jobs::TreeWriter;
 use falconer_log::disk::Disk;
 use falconer_log::outgoing::OutgoingSnapshots;
 use falconer_log::reader::{self, LogReadError, LogReaderMap};
 use falconer_log::repair;
 use falconer_log::snapshot::{SnapshotFile, SnapshotFileError, SnapshotPointer};
+use falconer_tree::TreeScrub;
 use falconer_tree::snapshot::{JobRunner, SnapshotEncoder};
-use falconer_tree::{TreeScrub, TreeState};
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::limits::{LOG_READ_BYTES, SNAPSHOT_CHUNK_BYTES};
 use falconer_wire::{mark, mutant};
@@ -22,8 +23,8 @@ pub struct LaneWorker<D: Disk + Clone> {
     disk: D,
     receiver: SnapshotReceiver<D>,
     outgoing: OutgoingSnapshots,
-    /// The state that is lent to the apply stage.
-    staged: Option<Box<TreeState>>,
+    /// The writer that is lent to the apply stage.
+    staged: Option<Box<TreeWriter>>,
     /// Size of the snapshot chunks sent to a peer.
     pub chunk_bytes: usize,
 }
@@ -75,8 +76,6 @@ impl<D: Disk + Clone> LaneWorker<D> {
                 cluster,
                 hash_seed,
             } => self.receiver.load(pointer, cluster, hash_seed)?,
-            BackgroundTask::Check(check) => check.run(),
-            BackgroundTask::Apply(step) => TaskResult::Applied(step.apply()),
             BackgroundTask::Stage(task) => TaskResult::Staged(task.run(&mut self.staged)),
             BackgroundTask::Replace(replacement) => TaskResult::Replaced(replacement.make()),
             BackgroundTask::ReadBatches { log, after, token } => TaskResult::BatchesRead {
@@ -116,7 +115,7 @@ impl<D: Disk + Clone> LaneWorker<D> {
 
     fn write(&mut self, cut: SnapshotSource) -> TaskResult {
         self.receiver.abandon();
-        let mut file = match SnapshotFile::create(self.disk.clone(), cut.cluster, cut.position) {
+        let mut file = match SnapshotFile::create(self.disk.clone(), cut.cluster, cut.position.0) {
             Ok(file) => file,
             Err(errno) => return TaskResult::SnapshotWritten(Err(errno)),
         };
@@ -134,7 +133,7 @@ impl<D: Disk + Clone> LaneWorker<D> {
             if let Err(damage) = written {
                 mark!("snapshot of a corrupt tree discarded");
                 tracing::error!(
-                    zxid = %cut.position.zxid,
+                    zxid = %cut.position.zxid(),
                     error = %damage,
                     "discarding a snapshot: the tree in memory is corrupt"
                 );

@@ -6,8 +6,9 @@
 //! takes effect.
 
 use crate::acl::perm;
+use crate::executor::OrderedOp;
 use crate::handoff::message::{SequencerResponse, SubmitRequest, op};
-use crate::prepare::RequestContext;
+use crate::prepare::Requester;
 use crate::sequencer::context::SequencerContext;
 use crate::sequencer::leader::leadership::Leader;
 use crate::sequencer::{Sequencer, SequencerEffect};
@@ -19,7 +20,7 @@ use falconer_wire::extension::opcode::LEAD;
 use falconer_wire::members::{Member, Members, MembershipError, NO_SERVER};
 use falconer_wire::mutant;
 use falconer_wire::request::{ReconfigRequest, Request};
-use falconer_wire::txn::{Op, Origin};
+use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
 use falconer_zab::peer::ReplicationView;
 use falconer_zab::priority::LeadershipMove;
@@ -134,16 +135,17 @@ impl Leader {
     pub(crate) fn validate_reconfig(
         &mut self,
         cx: &mut SequencerContext,
-        context: &RequestContext<'_>,
+        state: &TreeView,
+        requester: &Requester<'_>,
         wanted: &ReconfigRequest<'_>,
     ) -> Result<Members, Code> {
         if !cx.config.members.may_change {
-            return cx.validate_confirmation(context, wanted);
+            return cx.validate_confirmation(state, requester, wanted);
         }
         if cx.config.members.configured.is_none() {
             return Err(Code::UNIMPLEMENTED);
         }
-        let current = context.state.members().ok_or(Code::RECONFIG_IN_PROGRESS)?;
+        let current = state.members().ok_or(Code::RECONFIG_IN_PROGRESS)?;
         let current =
             Members::parse(current).expect("membership was validated before it was proposed");
         if wanted.version != -1 && wanted.version as u64 != current.version {
@@ -167,22 +169,23 @@ impl Leader {
                 Members::new(servers.collect(), members.version).map_err(|bad| bad.to_string())
             });
         let members = members.map_err(|bad| {
-            cx.prepare.warn(
-                context,
+            cx.rejections.warn(
+                requester,
                 &format!("reconfig rejected: invalid membership: {bad}"),
             );
             Code::BAD_ARGUMENTS
         })?;
+        let permission = requester.require_on(&cx.config.prepare.auth, state, CONFIG, perm::WRITE);
         if !cx.zab.could_commit(&Ensemble::from(&members)) {
             let what = "reconfig rejected: too few of the new voters are connected and caught up \
                         to form a quorum";
-            cx.prepare.warn(context, what);
-            if cx.prepare.existing(context, CONFIG, perm::WRITE).is_ok() {
+            cx.rejections.warn(requester, what);
+            if permission.is_ok() {
                 self.requested = Some(members);
             }
             return Err(Code::NEW_CONFIG_NO_QUORUM);
         }
-        cx.prepare.existing(context, CONFIG, perm::WRITE)?;
+        permission?;
         self.requested = None;
         Ok(members)
     }
@@ -206,12 +209,8 @@ impl Leader {
         else {
             unreachable!("request was validated on arrival")
         };
-        let zxid = cx.next_zxid();
-        let may = cx.prepare.existing(
-            &RequestContext::new(state, submit.session, &ids, zxid, wall_ms),
-            CONFIG,
-            perm::WRITE,
-        );
+        let requester = Requester::new(submit.session, &ids, wall_ms, false);
+        let may = requester.require_on(&cx.config.prepare.auth, state, CONFIG, perm::WRITE);
         if may.is_err() {
             return self.respond(
                 cx,
@@ -258,7 +257,7 @@ impl Leader {
     /// Fails the transfer request if its target did not catch up in time. This server stays leader
     /// and accepts a new request.
     pub(crate) fn resolve_aborted_transfer(&mut self, cx: &mut SequencerContext) {
-        if !cx.zab.is_yielding()
+        if !cx.zab.is_transferring()
             && let Some(origin) = self.transfer.take()
         {
             self.respond(
@@ -282,16 +281,16 @@ impl Leader {
         context: Option<(i64, Origin)>,
     ) {
         members.version = zxid.0;
-        let text = members.to_string();
-        cx.proposals.close(&cx.zab);
+        let text = members.to_string().into();
+        cx.proposals.close();
         cx.propose(
             zxid,
             wall_ms,
             0,
             &Origin::default(),
-            Op::Members { text: &text },
+            OrderedOp::Members { text },
         );
-        cx.proposals.close(&cx.zab);
+        cx.proposals.close();
         self.reconfig = Some(PendingReconfig {
             zxid,
             requester: context,
@@ -327,7 +326,7 @@ impl Leader {
         {
             let (session, origin) = context.unwrap_or_default();
             let zxid = cx.next_zxid();
-            cx.propose(zxid, wall_ms, session, &origin, Op::MembersSettled);
+            cx.propose(zxid, wall_ms, session, &origin, OrderedOp::MembersSettled);
         }
     }
 }
@@ -359,7 +358,8 @@ impl SequencerContext {
     /// without ACLs then needs no super user.
     fn validate_confirmation(
         &self,
-        context: &RequestContext<'_>,
+        state: &TreeView,
+        requester: &Requester<'_>,
         wanted: &ReconfigRequest<'_>,
     ) -> Result<Members, Code> {
         let ((list, removed), current) = self
@@ -385,9 +385,9 @@ impl SequencerContext {
         if wanted.version != -1 && wanted.version as u64 != current.version {
             return Err(Code::BAD_VERSION);
         }
-        self.prepare
-            .existing(context, CONFIG, perm::WRITE)
-            .or_else(|_| self.prepare.existing(context, "/", perm::ADMIN))?;
+        let require =
+            |node, need| requester.require_on(&self.config.prepare.auth, state, node, need);
+        require(CONFIG, perm::WRITE).or_else(|_| require("/", perm::ADMIN))?;
         if !self.zab.could_commit(&Ensemble::from(list)) {
             return Err(Code::NEW_CONFIG_NO_QUORUM);
         }

@@ -11,7 +11,7 @@ use crate::handoff::message::SubmitRequest;
 use crate::sequencer::routing::waiting::ParkedRequest;
 use crate::sequencer::{Sequencer, SequencerEffect};
 use falconer_log::snapshot::SnapshotPointer;
-use falconer_tree::TreeState;
+use falconer_tree::TreeView;
 
 use falconer_wire::batch::Batch;
 use falconer_wire::mutant;
@@ -61,7 +61,7 @@ impl Sequencer {
         if let Some(leader) = self
             .leader
             .as_deref_mut()
-            .filter(|leader| leader.orders_at_once(&self.cx))
+            .filter(|leader| leader.orders_at_once(&self.cx, &submit, now.state))
         {
             let origin = Origin {
                 conn: submit.conn.0,
@@ -70,7 +70,7 @@ impl Sequencer {
                 server: peer,
                 shard,
             };
-            leader.order(&mut self.cx, &mut self.local, &origin, &submit, None, now);
+            leader.order(&mut self.cx, &mut self.local, &origin, &submit, now);
         } else if self.cx.parked.bytes_of(peer) <= self.cx.config.waiting.forwarded_bytes_max {
             self.park(ParkedRequest::new(peer, boot, shard, record.to_vec()), now);
         } else {
@@ -137,7 +137,7 @@ impl Sequencer {
         {
             self.cx.zab.leave(now_ms);
         }
-        if self.cx.zab.is_yielding() && self.cx.is_drained(self.leader.as_deref()) {
+        if self.cx.zab.is_transferring() && self.cx.is_drained(self.leader.as_deref()) {
             self.cx.zab.complete_transfer(now_ms);
         }
 
@@ -240,7 +240,7 @@ impl Sequencer {
     }
 
     /// Passes the admissions that were replayed into `state` at startup to the replication layer.
-    pub(crate) fn restore_admissions(&mut self, state: &TreeState) {
+    pub(crate) fn restore_admissions(&mut self, state: &TreeView) {
         self.cx
             .zab
             .restore_admissions(
@@ -268,7 +268,7 @@ impl Sequencer {
     }
 
     /// Reports that the snapshot is installed and every shard has switched to its state.
-    pub(crate) fn installed(&mut self, pointer: SnapshotPointer, now_ms: u64) {
+    pub(crate) fn on_snapshot_installed(&mut self, pointer: SnapshotPointer, now_ms: u64) {
         self.cx.in_flight.forwarded.clear();
         self.cx.in_flight.published = pointer.position.zxid;
         self.held.clear();

@@ -5,6 +5,7 @@
 //! `members` and `replacement`.
 
 use super::responses::BarrierResponse;
+use crate::executor::OrderedOp;
 use crate::sequencer::context::{Now, SequencerContext};
 use crate::sequencer::ensemble::members::PendingReconfig;
 use crate::sequencer::routing::withdrawal::Withdrawal;
@@ -47,6 +48,8 @@ pub(crate) struct Leader {
     pub requested: Option<Members>,
     /// The zxid of a proposed restore, which replaces the whole tree.
     pub replacing: Option<Zxid>,
+    /// The zxid of the last setACL that was ordered.
+    pub last_acl_change: Zxid,
     /// The origin of the leadership transfer request in progress.
     pub transfer: Option<Origin>,
     /// The withdrawals that are not confirmed yet, by follower.
@@ -66,13 +69,11 @@ impl Leader {
         leads
             && (self.accepts_requests() || mutant!(ProposesBeforeApplied))
             && !cx.zab.wants_renewal()
-            && !cx.zab.is_yielding()
+            && !cx.zab.is_transferring()
             // The leadership transfer request gets its response first.
             && self.transfer.is_none()
             && (self.reconfig.is_none() || mutant!(TwoChangesAtOnce))
             && (self.replacing.is_none() || mutant!(JudgesByReplacedTree))
-            && !cx.ends_large_session()
-            && cx.validation.is_none()
             // A leader removed from the voters is about to step down.
             && cx.zab.is_voter()
             && !cx.leaving
@@ -110,6 +111,7 @@ impl Leader {
                 reconfig: None,
                 requested: None,
                 replacing: None,
+                last_acl_change: Zxid::ZERO,
                 transfer: None,
                 withdrawals: BTreeMap::new(),
             }),
@@ -129,6 +131,7 @@ impl Leader {
                 origin: Origin::default(),
                 op,
             },
+            &cx.config.prepare,
             &cx.zab,
         );
         leader
@@ -142,7 +145,7 @@ impl Leader {
     /// Returns whether the next iteration would begin to serve, or end an aborted transfer.
     pub(crate) fn can_advance(&self, cx: &SequencerContext) -> bool {
         let can_serve = self.stage == EpochStage::Started && self.proposes(cx);
-        can_serve || (self.transfer.is_some() && !cx.zab.is_yielding())
+        can_serve || (self.transfer.is_some() && !cx.zab.is_transferring())
     }
 
     /// Starts serving once (e,0) is applied, and completes what the membership needs.
@@ -172,7 +175,7 @@ impl Leader {
                     now.wall_ms,
                     0,
                     &Origin::default(),
-                    falconer_wire::txn::Op::start_counting_sets(),
+                    OrderedOp::StartCountingSets,
                 );
             }
             self.propose_initial_members(cx, now.state, now.wall_ms);

@@ -1,26 +1,24 @@
 //! The leader turns requests into transactions. Those that concern sessions are in `sessions`.
 //!
-//! A write that fails validation also gets a zxid. The validation itself is in `prepare`.
+//! A write that fails validation also gets a zxid. The sequencer therefore needs no result of
+//! the validation, which the `executor` does later.
 
 use super::leadership::Leader;
-use super::validation::{LongRequest, ValidationState};
 use crate::acl::identities::Identities;
 use crate::cost;
+use crate::executor::{ClientWrite, OrderedOp, TxnHeader};
 use crate::handoff::message::{LocalSessionInfo, SequencerResponse, SubmitRequest, op};
-use crate::prepare::RequestContext;
-use crate::prepare::lookups::ShardLookups;
+use crate::prepare::Requester;
 use crate::sequencer::context::{Now, SequencerContext};
 use falconer_tree::TreeView;
 use falconer_wire::code::Code;
 use falconer_wire::data_format;
 use falconer_wire::extension::opcode::{LEAD, REMOVE_RECURSIVE, REPLACE, TRY_REMOVE};
 use falconer_wire::mutant;
-use falconer_wire::request::{ReconfigRequest, Request, opcode};
-use falconer_wire::txn::{Op, Origin, Txn};
+use falconer_wire::request::{MultiShape, Request, opcode};
+use falconer_wire::txn::Origin;
+use falconer_wire::zxid::Zxid;
 use std::sync::Arc;
-
-/// The lookups that a local shard has performed for a request, if any.
-pub(crate) type Lookups<'a> = Option<&'a ShardLookups<'a>>;
 
 impl Leader {
     /// Orders a request as the leader.
@@ -29,7 +27,6 @@ impl Leader {
         cx: &mut SequencerContext,
         origin: &Origin,
         submit: &SubmitRequest<'_>,
-        lookups: Lookups<'_>,
         now: Now<'_>,
     ) {
         self.forget_upgraded(cx, origin.server, submit);
@@ -85,7 +82,7 @@ impl Leader {
                 self.deadlines.remove(submit.session);
                 self.close_session(cx, submit.session, *origin, now.state, now.wall_ms);
             }
-            _ => self.write(cx, origin, submit, lookups, now),
+            _ => self.write(cx, origin, submit, now),
         }
     }
 
@@ -120,14 +117,12 @@ impl Leader {
         )
     }
 
-    /// Validates a write and adds its transaction, or its error, to the open batch. A large write
-    /// is queued for validation on another thread instead.
+    /// Gives a write its zxid, and queues it for the executor.
     fn write(
         &mut self,
         cx: &mut SequencerContext,
         origin: &Origin,
         submit: &SubmitRequest<'_>,
-        lookups: Lookups<'_>,
         now: Now<'_>,
     ) {
         // An ephemeral node that follows its session's close would never be deleted.
@@ -138,9 +133,7 @@ impl Leader {
                 now.wall_ms,
                 submit.session,
                 origin,
-                Op::Error {
-                    code: Code::SESSION_EXPIRED,
-                },
+                OrderedOp::Error(Code::SESSION_EXPIRED),
             );
         }
 
@@ -152,8 +145,9 @@ impl Leader {
             cx.log_identity(submit.session, &ids, now.wall_ms);
         }
 
-        let request =
-            Request::decode(submit.opcode, submit.body).expect("request was validated on arrival");
+        let decode = || {
+            Request::decode(submit.opcode, submit.body).expect("request was validated on arrival")
+        };
 
         // The session must be in the log before a node that it owns.
         let local = submit
@@ -162,7 +156,7 @@ impl Leader {
         let upgrading = cx.config.local.upgrading;
         if let Some(LocalSessionInfo { terms, .. }) = local
             && upgrading
-            && request.makes_ephemeral()
+            && decode().makes_ephemeral()
         {
             self.upgrade(
                 cx,
@@ -176,81 +170,84 @@ impl Leader {
             );
         }
 
-        let zxid = cx.next_zxid();
-        let ids = cx
-            .clients
-            .get(submit.session, origin)
-            .expect("checked above");
-        if let Request::Reconfig(request) = &request {
-            let ids = ids.clone();
-            let context = RequestContext::new(now.state, submit.session, &ids, zxid, now.wall_ms);
-            return self.reconfigure(cx, origin, &context, request);
+        let header = TxnHeader {
+            zxid: cx.next_zxid(),
+            time_ms: now.wall_ms,
+            session: submit.session,
+            origin: *origin,
+        };
+        let (multi, nodes) = match submit.opcode {
+            opcode::RECONFIG => return self.reconfigure(cx, header, &decode(), now.state),
+            opcode::MULTI | REMOVE_RECURSIVE => {
+                size_of_request(now.state, submit.session, &decode())
+            }
+            _ => (None, 0),
+        };
+        if submit.opcode == opcode::SET_ACL {
+            self.last_acl_change = header.zxid;
         }
 
-        let mut context = RequestContext::new(now.state, submit.session, ids, zxid, now.wall_ms);
-        context.owns_nothing = local.is_some() && !upgrading;
-        if cost::nodes_asked(now.state, submit.session, &request) >= cx.config.large_step_nodes {
-            let request = long_request(&context, ids.clone(), origin, submit);
-            cx.validation = Some(ValidationState::Queued(request));
-            return;
-        }
+        let is_large = cx.begin_if_large(header.zxid, nodes);
+        let ids = cx.clients.get(submit.session, origin);
+        let write = ClientWrite {
+            opcode: submit.opcode,
+            body: submit.body,
+            multi,
+            ids: ids.expect("checked above"),
+            owns_nothing: local.is_some() && !upgrading,
+            is_large,
+        };
+        cx.proposals.push_write(header, &write, now.state);
+    }
 
-        if let Some(lookups) = lookups {
-            cx.prepare.offer_lookups(&mut context, *lookups);
-        }
-        let decision = cx.prepare.decide(&context, &request);
-        cx.proposals.push(
-            &Txn {
-                zxid,
-                time_ms: now.wall_ms,
-                session: submit.session,
-                origin: *origin,
-                op: decision.op(),
-            },
-            &cx.zab,
-        );
+    /// Returns whether a request must wait until more is applied. The sequencer itself checks the
+    /// permission for these few, against the applied tree, which must then have every setACL.
+    #[inline]
+    pub(crate) fn awaits_acls(&self, submit: &SubmitRequest<'_>, applied: Zxid) -> bool {
+        self.last_acl_change > applied
+            && matches!(submit.opcode, opcode::RECONFIG | LEAD | op::LEADS | REPLACE)
     }
 
     /// Proposes the requested membership, or the reason for rejecting it.
     fn reconfigure(
         &mut self,
         cx: &mut SequencerContext,
-        origin: &Origin,
-        context: &RequestContext<'_>,
-        request: &ReconfigRequest<'_>,
+        header: TxnHeader,
+        request: &Request<'_>,
+        state: &TreeView,
     ) {
-        let RequestContext {
+        let Request::Reconfig(request) = request else {
+            unreachable!("the opcode is that of a reconfig")
+        };
+        let TxnHeader {
             zxid,
             time_ms,
             session,
-            ..
-        } = *context;
-        match self.validate_reconfig(cx, context, request) {
+            origin,
+        } = header;
+        let ids = cx.clients.identities(session, &origin);
+        let ids = ids.expect("the caller has checked");
+        let requester = Requester::new(session, &ids, time_ms, false);
+        match self.validate_reconfig(cx, state, &requester, request) {
             Ok(members) => {
-                self.propose_members(cx, zxid, time_ms, members, Some((session, *origin)))
+                self.propose_members(cx, zxid, time_ms, members, Some((session, origin)))
             }
-            Err(code) => cx.propose(zxid, time_ms, session, origin, Op::Error { code }),
+            Err(code) => cx.proposals.push(header, OrderedOp::Error(code)),
         }
     }
 }
 
-/// Copies a request, so that another thread can validate it.
-fn long_request(
-    context: &RequestContext<'_>,
-    ids: Arc<Identities>,
-    origin: &Origin,
-    submit: &SubmitRequest<'_>,
-) -> LongRequest {
-    LongRequest {
-        zxid: context.zxid,
-        time_ms: context.time_ms,
-        session: submit.session,
-        origin: *origin,
-        ids,
-        owns_nothing: context.owns_nothing,
-        opcode: submit.opcode,
-        body: submit.body.to_vec(),
-    }
+/// Returns the shape of a multi, and the number of nodes that the request asks for.
+fn size_of_request(
+    state: &TreeView,
+    session: i64,
+    request: &Request<'_>,
+) -> (Option<MultiShape>, u64) {
+    let multi = match request {
+        Request::Multi(ops) => Some(ops.shape()),
+        _ => None,
+    };
+    (multi, cost::nodes_asked(state, session, request))
 }
 
 impl SequencerContext {
@@ -269,9 +266,9 @@ impl SequencerContext {
                 wall_ms,
                 session,
                 &Origin::default(),
-                Op::Identify {
-                    address: &address,
-                    user: &ids.name(),
+                OrderedOp::Identify {
+                    address: address.into(),
+                    user: ids.name().into(),
                 },
             );
         }
@@ -285,7 +282,7 @@ impl SequencerContext {
                 "admitting the new disk of a server that has caught up"
             );
             let zxid = self.next_zxid();
-            let op = Op::Admit {
+            let op = OrderedOp::Admit {
                 server,
                 disk_id: disk_id.to_le_bytes(),
             };

@@ -20,12 +20,10 @@ use falconer_wire::zxid::Zxid;
 pub(crate) enum LargeTxnPacing {
     /// A large transaction may be proposed. No request is deferred.
     Free,
-    /// A large transaction is proposed but not applied. If it `ends_session`, it is not in the
-    /// overlay, so nothing is proposed after it.
+    /// A large transaction is proposed but not applied.
     InFlight {
         zxid: Zxid,
         nodes: u64,
-        ends_session: bool,
     },
     Pause {
         until_ms: u64,
@@ -55,25 +53,30 @@ impl Sequencer {
 }
 
 impl SequencerContext {
-    /// Notes that the next transaction changes `nodes` nodes. Returns whether it is large.
-    pub(crate) fn begin_if_large(&mut self, zxid: Zxid, nodes: u64, ends_session: bool) -> bool {
+    /// Notes that the next transaction asks for `nodes` nodes. Returns whether it is large.
+    pub(crate) fn begin_if_large(&mut self, zxid: Zxid, nodes: u64) -> bool {
         let is_large = nodes >= self.config.large_step_nodes;
         if is_large {
             // Earlier writes need not wait for it.
-            self.proposals.close(&self.zab);
-            self.pacing = LargeTxnPacing::InFlight {
-                zxid,
-                nodes,
-                ends_session,
-            };
+            self.proposals.close();
+            self.pacing = LargeTxnPacing::InFlight { zxid, nodes };
         }
         is_large
+    }
+
+    /// Corrects the size of the large transaction. One that was rejected needs no pause.
+    pub(crate) fn on_large_executed(&mut self, executed: Zxid, changed_nodes: u64) {
+        if let LargeTxnPacing::InFlight { zxid, nodes } = &mut self.pacing
+            && *zxid == executed
+        {
+            *nodes = changed_nodes;
+        }
     }
 
     /// Starts the pause once the large transaction is applied. The pause lasts about as long as
     /// applying it took.
     pub(crate) fn pause_if_applied(&mut self, applied: Zxid, now_ms: u64) {
-        if let LargeTxnPacing::InFlight { zxid, nodes, .. } = self.pacing
+        if let LargeTxnPacing::InFlight { zxid, nodes } = self.pacing
             && zxid <= applied
         {
             self.pacing = LargeTxnPacing::Pause {
@@ -85,16 +88,6 @@ impl SequencerContext {
     pub(crate) fn allow_large_txn(&mut self) {
         self.pacing = LargeTxnPacing::Free;
         self.parked.recall();
-    }
-
-    pub(crate) fn ends_large_session(&self) -> bool {
-        matches!(
-            self.pacing,
-            LargeTxnPacing::InFlight {
-                ends_session: true,
-                ..
-            }
-        )
     }
 
     /// Defers the request if pacing requires it; otherwise returns it.

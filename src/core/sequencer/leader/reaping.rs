@@ -3,12 +3,12 @@
 //! The regular tick checks for them. A check between two ticks wakes the pipeline only if a node is
 //! due by then, so a short interval costs nothing while there is nothing to delete.
 
-use crate::acl::identities::Identities;
-use crate::prepare::RequestContext;
+use crate::executor::OrderedOp;
 use crate::sequencer::config::ReapConfig;
 use crate::sequencer::context::SequencerContext;
 use falconer_tree::{TreeState, path};
-use falconer_wire::txn::{Op, Origin};
+use falconer_wire::txn::Origin;
+use falconer_wire::zxid::Zxid;
 
 const MINUTE_MS: i64 = 60_000;
 /// Unused deletions add up for one interval, and at least for this long.
@@ -23,6 +23,8 @@ pub(crate) struct Reaper {
     /// after one that it covered only in part.
     allowance: i64,
     counted_ms: u64,
+    /// The last deletion that was ordered.
+    last_zxid: Zxid,
 }
 
 impl Reaper {
@@ -33,6 +35,7 @@ impl Reaper {
             wake_ms: u64::MAX,
             allowance: 0,
             counted_ms: now_ms,
+            last_zxid: Zxid::ZERO,
         }
     }
 
@@ -53,8 +56,7 @@ impl Reaper {
         });
     }
 
-    /// Proposes the deletion of due nodes. Age and emptiness are checked again against the proposed
-    /// transactions.
+    /// Proposes the deletion of due nodes. The executor checks their age and emptiness again.
     pub(crate) fn reap(
         &mut self,
         cx: &mut SequencerContext,
@@ -62,6 +64,12 @@ impl Reaper {
         now_ms: u64,
         wall_ms: i64,
     ) {
+        // A node stays a candidate until its deletion is executed, and must count only once.
+        if self.last_zxid > state.applied() {
+            self.next_check_ms = now_ms + self.config.interval_ms;
+            return;
+        }
+
         self.add_allowance(now_ms);
         let unused_before_ms = match self.config.never_used_ms {
             0 => i64::MIN,
@@ -71,19 +79,14 @@ impl Reaper {
             .idle_containers()
             .chain(state.unused_containers(unused_before_ms))
             .chain(state.expired_ttl(wall_ms));
-        let no_ids = Identities::default();
         while self.allowance > 0
             && let Some(node) = candidates.next()
         {
             let path = node.path();
-            let zxid = cx.next_zxid();
-            let context = RequestContext::new(state, 0, &no_ids, zxid, wall_ms);
-            // A node stays a candidate until its deletion is applied, and must count only once.
-            if let Some(planned) = cx.prepare.reap(&context, &path) {
-                let op = Op::Change(planned.change());
-                cx.propose(zxid, wall_ms, 0, &Origin::default(), op);
-                self.allowance -= path::weight(&path) as i64 * MINUTE_MS;
-            }
+            self.allowance -= path::weight(&path) as i64 * MINUTE_MS;
+            self.last_zxid = cx.next_zxid();
+            let op = OrderedOp::Reap { path: path.into() };
+            cx.propose(self.last_zxid, wall_ms, 0, &Origin::default(), op);
         }
 
         let repaid_ms = (-self.allowance).max(0) as u64 / self.config.per_minute_max as u64;

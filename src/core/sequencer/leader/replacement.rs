@@ -4,13 +4,14 @@
 //! applied. The ACL of `/` must grant the caller all permissions by name.
 
 use super::leadership::Leader;
-use crate::prepare::RequestContext;
+use crate::executor::OrderedOp;
+use crate::prepare::Requester;
 use crate::sequencer::Sequencer;
 use crate::sequencer::context::SequencerContext;
 use falconer_tree::TreeView;
 use falconer_wire::code::Code;
 use falconer_wire::data_format;
-use falconer_wire::txn::{Op, Origin};
+use falconer_wire::txn::Origin;
 
 impl Sequencer {
     /// Drops all session state after the tree was replaced, since the new tree has no sessions.
@@ -34,18 +35,13 @@ impl Leader {
         };
         cx.log_identity(session, &ids, wall_ms);
         let zxid = cx.next_zxid();
-        if !cx
-            .prepare
-            .is_owner(&RequestContext::new(state, session, &ids, zxid, wall_ms))
-        {
+        if !Requester::new(session, &ids, wall_ms, false).is_operator(state) {
             return cx.propose(
                 zxid,
                 wall_ms,
                 session,
                 origin,
-                Op::Error {
-                    code: Code::NO_AUTH,
-                },
+                OrderedOp::Error(Code::NO_AUTH),
             );
         }
         if cx.zab.data_format() < data_format::IDENTITIES_AND_TREES {
@@ -54,9 +50,7 @@ impl Leader {
                 wall_ms,
                 session,
                 origin,
-                Op::Error {
-                    code: Code::UNIMPLEMENTED,
-                },
+                OrderedOp::Error(Code::UNIMPLEMENTED),
             );
         }
         if !cx.memory.can_afford_replacement(
@@ -70,15 +64,10 @@ impl Leader {
                 wall_ms,
                 session,
                 origin,
-                Op::Error {
-                    code: Code::SYSTEM_ERROR,
-                },
+                OrderedOp::Error(Code::SYSTEM_ERROR),
             );
         }
-        cx.proposals.close(&cx.zab);
-        cx.propose(zxid, wall_ms, session, origin, Op::Replace);
-        cx.proposals.close(&cx.zab);
-        cx.prepare.bypassed_by(zxid);
+        cx.propose(zxid, wall_ms, session, origin, OrderedOp::Replace);
         self.replacing = Some(zxid);
     }
 

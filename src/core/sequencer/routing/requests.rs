@@ -5,7 +5,6 @@ use super::waiting::ParkedRequest;
 use crate::handoff::message::SubmitRequest;
 use crate::sequencer::context::{Now, SequencerContext};
 use crate::sequencer::leader::leadership::Leader;
-use crate::sequencer::leader::ordering::Lookups;
 use crate::sequencer::leader::pacing::LargeTxnPacing;
 use crate::sequencer::session::local::{LocalSessions, claims_local_session};
 use crate::sequencer::{Sequencer, SequencerMessage};
@@ -16,13 +15,7 @@ use falconer_zab::RoleStatus;
 impl Sequencer {
     /// Handles a request from a local shard. A leader orders it, and a follower forwards it.
     /// Otherwise, and behind other waiting requests, it is parked in a queue.
-    pub(crate) fn on_request(
-        &mut self,
-        shard: u16,
-        submit: &SubmitRequest<'_>,
-        lookups: Lookups<'_>,
-        now: Now<'_>,
-    ) {
+    pub(crate) fn on_request(&mut self, shard: u16, submit: &SubmitRequest<'_>, now: Now<'_>) {
         let origin = self.cx.origin(shard, submit);
         if self.cx.config.local.enabled {
             let is_reachable = self.accepts_handshakes(now.ms);
@@ -35,10 +28,10 @@ impl Sequencer {
         if let Some(leader) = self
             .leader
             .as_deref_mut()
-            .filter(|leader| leader.orders_at_once(&self.cx))
+            .filter(|leader| leader.orders_at_once(&self.cx, submit, now.state))
             && self.cx.has_forward_capacity()
         {
-            return leader.order(&mut self.cx, &mut self.local, &origin, submit, lookups, now);
+            return leader.order(&mut self.cx, &mut self.local, &origin, submit, now);
         }
 
         // A request must not overtake parked ones, which may be from the same connection.
@@ -62,10 +55,14 @@ impl Sequencer {
     }
 
     pub(crate) fn can_unpark(&self) -> bool {
-        if self.cx.parked.is_empty() {
+        let Some(first) = self.cx.parked.first() else {
             return false;
-        }
-        let orders = self.proposes() && self.cx.has_proposal_capacity();
+        };
+        let orders = self.leader.as_deref().is_some_and(|leader| {
+            leader.proposes(&self.cx)
+                && self.cx.has_proposal_capacity()
+                && !leader.awaits_acls(&first.submit(), self.applied)
+        });
         (self.cx.forwards() || orders) && self.cx.has_forward_capacity()
     }
 
@@ -101,7 +98,7 @@ impl Sequencer {
                     .leader
                     .as_deref_mut()
                     .expect("only a leader orders requests");
-                leader.order(&mut self.cx, &mut self.local, &origin, &submit, None, now);
+                leader.order(&mut self.cx, &mut self.local, &origin, &submit, now);
             } else if server == self.cx.server() {
                 self.cx
                     .forward(&mut self.local, &origin, &submit, now.state);
@@ -113,9 +110,16 @@ impl Sequencer {
 }
 
 impl Leader {
-    /// Returns whether any request can be ordered immediately.
-    pub(crate) fn orders_at_once(&self, cx: &SequencerContext) -> bool {
+    /// Returns whether the request can be ordered immediately.
+    #[inline]
+    pub(crate) fn orders_at_once(
+        &self,
+        cx: &SequencerContext,
+        submit: &SubmitRequest<'_>,
+        state: &TreeView,
+    ) -> bool {
         self.proposes(cx)
+            && !self.awaits_acls(submit, state.applied())
             && cx.parked.is_empty()
             && cx.has_proposal_capacity()
             && cx.pacing == LargeTxnPacing::Free
@@ -129,11 +133,10 @@ impl Leader {
         local: &mut LocalSessions,
         origin: &Origin,
         submit: &SubmitRequest<'_>,
-        lookups: Lookups<'_>,
         now: Now<'_>,
     ) {
         if origin.server != cx.server() {
-            return self.submit(cx, origin, submit, lookups, now);
+            return self.submit(cx, origin, submit, now);
         }
         let submit = &local.with_details(&cx.config.local, origin, submit);
         if cx.tracks_requests() {
@@ -150,7 +153,7 @@ impl Leader {
                 ids,
             );
         }
-        self.submit(cx, origin, submit, lookups, now);
+        self.submit(cx, origin, submit, now);
     }
 }
 

@@ -117,6 +117,10 @@ impl ParkedRequests {
         self.deferred.bytes
     }
 
+    pub(crate) fn first(&self) -> Option<&ParkedRequest> {
+        self.requests.front()
+    }
+
     pub(crate) fn pop(&mut self) -> Option<ParkedRequest> {
         let request = self.requests.pop_front()?;
         self.bytes -= request.record.len();

@@ -320,15 +320,15 @@ mod tests {
             ids: None,
             body: &terms.encode(),
         });
-        sequencer.on_shard_message(0, create, &state, 0, 0);
+        sequencer.on_shard_message(0, &create, &state, 0, 0);
 
         let expiry_ms = (0..60_000).step_by(100).find(|&now_ms| {
             if now_ms >= 20_000 {
                 sequencer.lease.shared.renew(LeaseStart(now_ms));
             }
             let report = ToSequencer::Report { at_ms: now_ms };
-            sequencer.on_shard_message(0, report, &state, now_ms, 0);
-            sequencer.tick(&state, now_ms, 0);
+            sequencer.on_shard_message(0, &report, &state, now_ms, 0);
+            sequencer.tick(&state, None, now_ms, 0);
             sequencer.status().local_sessions == 0
         });
         assert_eq!(expiry_ms, Some(30_000));

@@ -3,10 +3,9 @@
 use super::deadlines::{SessionDeadlines, SessionHolder};
 use super::local::claims_local_session;
 use super::owners::PendingSessionOwner;
-use crate::acl::identities::Identities;
 use crate::cost;
+use crate::executor::OrderedOp;
 use crate::handoff::message::{LocalSessionInfo, SessionParams, SubmitRequest};
-use crate::prepare::RequestContext;
 use crate::sequencer::context::{Now, SequencerContext};
 use crate::sequencer::leader::leadership::Leader;
 use crate::sequencer::leader::pacing::{ExpiryBacklog, LargeTxnPacing};
@@ -15,7 +14,7 @@ use falconer_auth::digest::same_secret;
 use falconer_tree::TreeView;
 use falconer_wire::code::Code;
 use falconer_wire::limits::EXPIRED_NODES_PER_TURN;
-use falconer_wire::txn::{Op, Origin};
+use falconer_wire::txn::Origin;
 
 use falconer_wire::zxid::Zxid;
 
@@ -66,10 +65,7 @@ impl Leader {
             now.wall_ms,
             session,
             owner,
-            Op::CreateSession {
-                timeout_ms,
-                password,
-            },
+            OrderedOp::CreateSession(terms),
         );
     }
 
@@ -101,9 +97,7 @@ impl Leader {
                 now.wall_ms,
                 submit.session,
                 origin,
-                Op::Error {
-                    code: Code::SESSION_EXPIRED,
-                },
+                OrderedOp::Error(Code::SESSION_EXPIRED),
             );
         }
 
@@ -127,7 +121,7 @@ impl Leader {
             now.wall_ms,
             submit.session,
             origin,
-            Op::AttachSession { timeout_ms },
+            OrderedOp::AttachSession { timeout_ms },
         );
     }
 
@@ -175,29 +169,14 @@ impl Leader {
                 wall_ms,
                 session,
                 &origin,
-                Op::Error {
-                    code: Code::SESSION_EXPIRED,
-                },
+                OrderedOp::Error(Code::SESSION_EXPIRED),
             );
         }
 
         cx.clients.forget(session);
-        // A large close skips the overlay: later writes wait for it anyway, and walking its nodes
-        // here would also stall reads.
-        if cx.begin_if_large(zxid, cost::weight_owned(state, session), true) {
-            cx.prepare.bypassed_by(zxid);
-        } else {
-            cx.prepare.close_session(&RequestContext::new(
-                state,
-                session,
-                &Identities::default(),
-                zxid,
-                wall_ms,
-            ));
-        }
-
+        cx.begin_if_large(zxid, cost::weight_owned(state, session));
         cx.owners.on_closed(session, zxid);
-        cx.propose(zxid, wall_ms, session, &origin, Op::CloseSession);
+        cx.propose(zxid, wall_ms, session, &origin, OrderedOp::CloseSession);
     }
 
     /// Proposes the upgrade of a local session to a global one, owned by `owner`.
@@ -268,9 +247,7 @@ impl Leader {
         let mut nodes = 0;
         while let Some(session) = self.next_due(cx, session_ms) {
             let weight = cost::weight_owned(now.state, session);
-            if cx.ends_large_session()
-                || (cx.pacing != LargeTxnPacing::Free && weight >= cx.config.large_step_nodes)
-            {
+            if cx.pacing != LargeTxnPacing::Free && weight >= cx.config.large_step_nodes {
                 cx.expiry = ExpiryBacklog::Paced;
                 return;
             }

@@ -100,8 +100,10 @@ impl ShardContext {
             return Ok(true);
         }
         // Each stage copies the write and then frees its input. A member of an ensemble keeps a
-        // copy to send to the next leader, and the change feed keeps one too.
+        // copy to send to the next leader, and the change feed keeps one too. A multi enters the
+        // tree while it is validated, before it is copied into its batch.
         let copies = 1
+            + u64::from(op == opcode::MULTI)
             + u64::from(!self.config.is_standalone)
             + u64::from(self.history.hub().is_recording());
         let bytes = copies * body.len() as u64;

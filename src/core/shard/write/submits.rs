@@ -3,12 +3,10 @@
 
 use crate::conn_id::ConnId;
 use crate::handoff::message::{SequencerResponse, SubmitRequest, ToSequencer};
-use crate::prepare::lookups::ShardLookups;
 use crate::shard::connection::conn::{ClientConn, ConnPhase};
 use crate::shard::limits::large_requests::LARGE_BYTES;
-use falconer_tree::TreeView;
 use falconer_wire::limits::{SUBMIT_COPIED_BYTES_MAX, SUBMITS_BYTES_MAX};
-use falconer_wire::request::{Request, opcode};
+use falconer_wire::request::opcode;
 use falconer_wire::response;
 use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
@@ -34,8 +32,6 @@ pub(crate) struct SubmitQueue {
     earlier: VecDeque<Vec<u8>>,
     records: Vec<u8>,
     staged: Option<StagedWrite>,
-    /// The prefix for the next request's record.
-    lookups: Vec<u8>,
     leader_generation: u32,
 }
 
@@ -122,11 +118,6 @@ impl SubmitQueue {
         record.encode(&mut self.records);
     }
 
-    /// Looks up the nodes of the request that is queued next.
-    pub(crate) fn attach_lookups(&mut self, view: &TreeView, request: &Request<'_>) {
-        ShardLookups::encode(view, request, &mut self.lookups);
-    }
-
     /// Queues a request. Returns its sequence number and the size of the identities sent with it,
     /// once per leader generation.
     #[inline]
@@ -180,7 +171,6 @@ impl SubmitQueue {
             body,
         };
         if body.len() > LARGE_BYTES && self.has_staged(conn, body) {
-            self.lookups.clear();
             return self.push_staged(SubmitRequest {
                 ids: Some(conn.ids.encoded()),
                 ..request
@@ -191,24 +181,11 @@ impl SubmitQueue {
         if has_own_buffer {
             self.end_buffer();
         }
-        if self.lookups.is_empty() {
-            request.encode_from(0, &mut self.records);
-        } else {
-            self.push_with_lookups(&request);
-        }
+        request.encode_from(0, &mut self.records);
         if has_own_buffer {
             self.end_buffer();
         }
         ids.map_or(0, <[u8]>::len)
-    }
-
-    fn push_with_lookups(&mut self, request: &SubmitRequest<'_>) {
-        let start = self.records.len();
-        self.records.extend_from_slice(&[0; 4]);
-        self.records.append(&mut self.lookups);
-        request.encode_from(4, &mut self.records);
-        let (len, record) = self.records[start..].split_at_mut(4);
-        len.copy_from_slice(&(record.len() as u32).to_le_bytes());
     }
 
     #[cold]

@@ -25,23 +25,13 @@ pub(crate) enum WriteOutcome {
 
 pub(crate) struct WriteAdmission {
     pub restore_enabled: bool,
-    pub lookups_enabled: bool,
-    /// This server began the epoch of the last applied transaction.
-    pub is_on_leader: bool,
 }
 
 impl WriteAdmission {
     pub(crate) fn new(config: &ShardConfig) -> WriteAdmission {
         WriteAdmission {
             restore_enabled: config.restore_enabled,
-            lookups_enabled: config.write_lookups,
-            is_on_leader: false,
         }
-    }
-
-    /// Only the leader validates writes, so another server's lookups would be wasted.
-    pub(crate) fn has_lookups(&self) -> bool {
-        self.lookups_enabled && self.is_on_leader
     }
 
     /// Submits a write. On `Err` it has had no effect and is retried later.
@@ -101,9 +91,6 @@ impl WriteAdmission {
         let mut echo = Vec::new();
         if let Request::Sync { path } = &request {
             jute::write_string(&mut echo, path);
-        }
-        if self.has_lookups() {
-            cx.submits.attach_lookups(&cx.state, &request);
         }
         if cx.config.local_sessions && request.makes_ephemeral() {
             conn.session.on_ephemeral_create();

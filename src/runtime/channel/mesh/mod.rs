@@ -30,7 +30,7 @@ const LARGE_BYTES_MAX: usize = 64 << 20;
 /// The producer does not wrap early before this offset.
 const WARM_BYTES: usize = if cfg!(test) { 32 } else { 128 << 10 };
 /// Room for about 32 small writes.
-const PEEK_PREFETCH_BYTES: u64 = 8 << 10;
+const PREFETCH_BYTES: u64 = 8 << 10;
 
 // ---- sleeping
 
@@ -346,6 +346,7 @@ impl ByteConsumer {
     /// read). Returns the number read.
     pub(crate) fn drain(&mut self, max: usize, mut f: impl FnMut(&[u8]) -> bool) -> usize {
         let written = self.ring.written.0.load(Ordering::Acquire);
+        self.prefetch_records(written);
         let start = self.read;
         let mut count = 0;
         let mut go = true;
@@ -361,29 +362,12 @@ impl ByteConsumer {
         count
     }
 
-    /// Passes up to `max` upcoming records to `see` without consuming them. Skips large records.
-    pub(crate) fn peek(&self, max: usize, mut see: impl FnMut(&[u8])) {
-        let mut position = self.read;
-        let written = self.ring.written.0.load(Ordering::Acquire);
-        // Each record's length leads to the next, so without this their cache misses would not
-        // overlap.
-        for ahead in
-            (position..written.min(position + PEEK_PREFETCH_BYTES)).step_by(prefetch::LINE_BYTES)
-        {
-            prefetch::line(
-                self.ring
-                    .words
-                    .0
-                    .as_ptr()
-                    .cast::<u8>()
-                    .wrapping_add(ahead as usize & (self.ring.capacity - 1)),
-            );
-        }
-        for _ in 0..max {
-            if position == written {
-                return;
-            }
-            position = self.entry_at(position, &mut see).1;
+    /// Each record's length leads to the next, so without this their cache misses would not overlap.
+    fn prefetch_records(&self, written: u64) {
+        let start = self.ring.words.0.as_ptr().cast::<u8>();
+        let ahead = self.read..written.min(self.read + PREFETCH_BYTES);
+        for position in ahead.step_by(prefetch::LINE_BYTES) {
+            prefetch::line(start.wrapping_add(position as usize & (self.ring.capacity - 1)));
         }
     }
 

@@ -102,10 +102,6 @@ mod plain {
         });
         let mut expected = 0;
         while expected < COUNT {
-            let mut coming = expected..;
-            consumer.peek(10, |bytes| {
-                assert_eq!(bytes[..4], u32::to_le_bytes(coming.next().unwrap()))
-            });
             let drained = consumer.drain(100, |bytes| {
                 assert_eq!(bytes.len(), (expected % 61) as usize + 4);
                 assert_eq!(bytes[..4], expected.to_le_bytes());

@@ -45,7 +45,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use write_timer::WriteTimer;
 
-/// While the apply stage runs, the sequencer is the busiest thread, and leaves the submission of
+/// While the apply stage runs, the sequencer must keep it supplied, and leaves the submission of
 /// log writes from this size to a worker.
 const WORKER_WRITE_BYTES_MIN: usize = 16 << 10;
 
@@ -119,13 +119,6 @@ impl PipelineInputs for PendingInputs<'_> {
         self.peers.as_mut()?.next_receiving()
     }
 
-    fn peek_messages(&self, max: usize, see: impl FnMut(&[u8])) {
-        self.peers
-            .iter()
-            .flat_map(|peers| peers.queued_messages(max))
-            .for_each(see);
-    }
-
     fn refuse(&mut self, peer: u16, why: &'static str) {
         self.peers
             .as_mut()
@@ -135,10 +128,6 @@ impl PipelineInputs for PendingInputs<'_> {
 
     fn has_requests(&self, shard: usize) -> bool {
         self.submits[shard].has_pending()
-    }
-
-    fn peek(&self, shard: usize, max: usize, see: impl FnMut(&[u8])) {
-        self.submits[shard].peek(max, see);
     }
 
     fn requests(&mut self, shard: usize, max: usize, take: impl FnMut(&[u8]) -> bool) {
@@ -324,7 +313,7 @@ impl PipelineDriver {
             self.disk.on_log_write_error(errno);
         }
         self.pipeline.on_log_written(op, result, now);
-        self.disk.on_durable(self.pipeline.durable());
+        self.disk.on_durable(self.pipeline.durable().zxid());
     }
 
     // ---- links
@@ -386,7 +375,7 @@ impl PipelineDriver {
     fn drive_links(&mut self, ring: &mut IoRing, now: ClockReading) {
         let Some(peers) = &mut self.peers else { return };
         let promise = self.pipeline.superblock().promise();
-        let has_history = self.pipeline.durable() > Zxid::ZERO;
+        let has_history = self.pipeline.durable().zxid() > Zxid::ZERO;
         self.introduction.set(DurableClusterState {
             cluster: promise.cluster,
             has_history,
@@ -456,7 +445,7 @@ impl PipelineDriver {
             ..self.pipeline.timeline().log().clone()
         };
         report.pipeline = PipelineStats {
-            tree_bytes: self.pipeline.tree().memory_bytes() as u64,
+            tree_bytes: self.pipeline.tree().memory().total_bytes as u64,
             is_tree_full: sequencer.is_tree_full,
             is_log_full: is_disk_full,
             queues: Some(sequencer.queues),

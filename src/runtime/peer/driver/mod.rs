@@ -385,17 +385,6 @@ impl PeerLinkDriver {
         Some(event)
     }
 
-    /// Returns the fields of the messages among the next `max` events.
-    pub(crate) fn queued_messages(&self, max: usize) -> impl Iterator<Item = &[u8]> {
-        self.events.iter().take(max).filter_map(|event| {
-            if let PeerEvent::Message { frame, .. } = event {
-                Some(&frame.fields[..])
-            } else {
-                None
-            }
-        })
-    }
-
     /// Returns a peer from which part of a message has arrived since it was last returned.
     pub(crate) fn next_receiving(&mut self) -> Option<u16> {
         self.conns.iter_mut().find_map(|(_, conn)| {

@@ -50,8 +50,7 @@ impl Crowd {
         ));
         let node = SequencerConfig::alone(config.server, shards);
         let config = SoloConfig::new(config, node);
-        let mut server =
-            SoloServer::start_with(config, |_, shared| shared.budgets = budgets.clone());
+        let mut server = SoloServer::start_with(config, |shared| shared.budgets = budgets.clone());
 
         let creator = server.session(0);
         server.call(creator, &client::create(NODE, &vec![0; VALUE_BYTES]));

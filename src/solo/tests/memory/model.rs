@@ -32,7 +32,7 @@ impl ModelMemory {
     }
 
     pub(super) fn record(&self, server: &SoloServer) {
-        let mut parts = vec![server.pipeline.tree().memory_bytes()];
+        let mut parts = vec![server.pipeline.tree().memory().total_bytes];
         for shard in &server.shards {
             parts.extend([buffer_bytes(shard), watch_bytes(shard)]);
         }

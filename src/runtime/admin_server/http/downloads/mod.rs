@@ -255,11 +255,11 @@ impl Downloads {
         let (mut source, permit) = self.begin().await?;
         let position = source.position;
         let deadline = Instant::now() + LOG_TIMEOUT;
-        while source.log.durable().zxid < position.zxid {
+        while !source.log.durable().covers(position) {
             if Instant::now() >= deadline {
                 let why = format!(
                     "this server's disk has not logged the writes up to zxid {} yet\n",
-                    position.zxid
+                    position.zxid()
                 );
                 return Err(HttpResponse::text(503, why));
             }
@@ -329,7 +329,7 @@ pub(super) async fn download(call: Call, what: AdminDownload) -> Outcome<Respons
         AdminDownload::Changes { .. } => downloads.begin_with_log().await?,
         _ => downloads.begin().await?,
     };
-    let zxid = source.position.zxid.to_string();
+    let zxid = source.position.zxid().to_string();
     let size = if what == AdminDownload::ZooKeeper {
         Some(downloads.size(&source).await?)
     } else {
@@ -415,7 +415,7 @@ pub(super) async fn node_history(call: Call) -> Outcome {
         let _permit = permit;
         let mut history = NodeHistory::new(path);
         let mut after = log_base;
-        while after.zxid < end.zxid && !to.is_closed() {
+        while after.zxid < end.zxid() && !to.is_closed() {
             let batches = match reader::read(&*disk, &log, after, LOG_READ_BYTES) {
                 Ok(batches) => batches,
                 Err(error) => return drop(to.send(Err(error))),
@@ -423,11 +423,11 @@ pub(super) async fn node_history(call: Call) -> Outcome {
             // A follower's log can extend past the last known commit.
             let committed = batches
                 .iter()
-                .filter(|batch| batch.position().zxid <= end.zxid);
+                .filter(|batch| batch.position().zxid <= end.zxid());
             for txn in committed.flat_map(|batch| batch.txns()) {
                 history.scan(txn);
             }
-            after = batches.last().map_or(end, |batch| batch.position());
+            after = batches.last().map_or(end.0, |batch| batch.position());
         }
         // The client may have disconnected.
         let _ = to.send(Ok(history));

@@ -1,0 +1,241 @@
+//! Requests that have their zxids, on their way from the sequencer to the executor.
+//!
+//! The sequencer also plans their paths, which needs no tree. The executor can then prefetch the
+//! nodes of many requests without reading them.
+
+use super::Executor;
+use crate::acl::identities::Identities;
+use crate::handoff::message::SessionParams;
+use falconer_tree::{PathPlans, PathUse, TreeView};
+use falconer_wire::code::Code;
+use falconer_wire::request::scan::NodeWrite;
+use falconer_wire::request::{MultiShape, opcode};
+use falconer_wire::txn::{Op, Origin, Txn};
+use falconer_wire::zxid::Zxid;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// A longer multi would hold up the sequencer, so the executor plans it.
+pub(super) const PLANNED_OPS_MAX: usize = 256;
+
+/// A request that is smaller than this counts as this much.
+const ITEM_BYTES: usize = 96;
+
+/// All fields of a transaction but its operation.
+#[derive(Clone, Copy)]
+pub(crate) struct TxnHeader {
+    pub zxid: Zxid,
+    pub time_ms: i64,
+    pub session: i64,
+    pub origin: Origin,
+}
+
+impl TxnHeader {
+    #[inline(always)]
+    pub(crate) fn txn<'a>(&self, op: Op<'a>) -> Txn<'a> {
+        Txn {
+            zxid: self.zxid,
+            time_ms: self.time_ms,
+            session: self.session,
+            origin: self.origin,
+            op,
+        }
+    }
+}
+
+/// A client's change or multi, which the executor validates.
+pub(crate) struct ClientWrite<'a> {
+    pub opcode: i32,
+    pub body: &'a [u8],
+    pub multi: Option<MultiShape>,
+    pub ids: &'a Arc<Identities>,
+    /// See [`crate::prepare::Requester::new`].
+    pub owns_nothing: bool,
+    /// The sequencer paces other large writes behind this one.
+    pub is_large: bool,
+}
+
+/// Any other transaction. All but `Reap` are decided: see [`Op`].
+pub(crate) enum OrderedOp {
+    Error(Code),
+    CreateSession(SessionParams),
+    AttachSession {
+        timeout_ms: i32,
+    },
+    CloseSession,
+    Admit {
+        server: u16,
+        disk_id: [u8; 16],
+    },
+    Members {
+        text: Box<str>,
+    },
+    MembersSettled,
+    Identify {
+        address: Box<str>,
+        user: Box<str>,
+    },
+    Replace,
+    StartCountingSets,
+    /// Deletes a container or a TTL node, if it is still due.
+    Reap {
+        path: Box<str>,
+    },
+}
+
+pub(super) enum OrderedItem {
+    Write(TxnHeader, QueuedWrite),
+    Other(TxnHeader, OrderedOp),
+    CloseBatch,
+}
+
+/// A [`ClientWrite`], with indexes in place of references.
+pub(super) struct QueuedWrite {
+    pub opcode: i32,
+    pub body: Range<usize>,
+    pub multi: Option<MultiShape>,
+    pub plans: Range<usize>,
+    pub identities: u32,
+    pub owns_nothing: bool,
+    pub is_large: bool,
+}
+
+/// Consecutive requests of one epoch, which are executed in one run.
+#[derive(Default)]
+pub struct OrderedRequests {
+    /// The first requests of an epoch bring its executor.
+    executor: Option<Box<Executor>>,
+    pub(super) items: Vec<OrderedItem>,
+    /// The first item that is not executed yet.
+    pub(super) next: usize,
+    pub(super) bodies: Vec<u8>,
+    pub(super) plans: PathPlans,
+    pub(super) identities: Vec<Arc<Identities>>,
+    /// An estimate of the size of the transactions.
+    bytes: usize,
+    last: Zxid,
+    /// For the headers of the batches.
+    pub(super) committed: Zxid,
+    /// The next item changes too many nodes for the thread of the pipeline.
+    pub(super) is_long: bool,
+}
+
+/// Appends the plans of `writes`, and returns their indexes.
+#[inline]
+pub(super) fn plan<'a>(
+    tree: &TreeView,
+    writes: impl Iterator<Item = NodeWrite<'a>>,
+    plans: &mut PathPlans,
+) -> Range<usize> {
+    let first = plans.next_index();
+    for write in writes {
+        let path_use = match write.opcode {
+            opcode::DELETE => PathUse::Delete,
+            opcode::SET_DATA | opcode::CHECK => PathUse::Update,
+            _ if write.is_sequential => PathUse::CreateSequential,
+            _ => PathUse::Create,
+        };
+        plans.add(tree, write.path, path_use);
+    }
+    first..plans.next_index()
+}
+
+impl OrderedRequests {
+    /// Returns the estimated size of the transaction. `tree` may be any version of the tree.
+    #[inline]
+    pub(crate) fn push_write(
+        &mut self,
+        header: TxnHeader,
+        write: &ClientWrite<'_>,
+        tree: &TreeView,
+    ) -> usize {
+        let ops = write.multi.map_or(1, |multi| multi.count);
+        let planned = if ops <= PLANNED_OPS_MAX { ops } else { 0 };
+        let writes = NodeWrite::all(write.opcode, write.body).take(planned);
+        let plans = plan(tree, writes, &mut self.plans);
+
+        let last_ids = self.identities.last();
+        if !last_ids.is_some_and(|last| Arc::ptr_eq(last, write.ids)) {
+            self.identities.push(write.ids.clone());
+        }
+        let body_start = self.bodies.len();
+        self.bodies.extend_from_slice(write.body);
+
+        let queued = QueuedWrite {
+            opcode: write.opcode,
+            body: body_start..self.bodies.len(),
+            multi: write.multi,
+            plans,
+            identities: self.identities.len() as u32 - 1,
+            owns_nothing: write.owns_nothing,
+            is_large: write.is_large,
+        };
+        self.items.push(OrderedItem::Write(header, queued));
+
+        // An ACL with the `auth` scheme expands to all of the client's identities.
+        let bytes = ITEM_BYTES.max(write.ids.encoded().len()) + write.body.len();
+        self.count(header.zxid, bytes)
+    }
+
+    /// Returns the estimated size of the transaction.
+    pub(crate) fn push(&mut self, header: TxnHeader, op: OrderedOp) -> usize {
+        let text_bytes = match &op {
+            OrderedOp::Members { text } | OrderedOp::Reap { path: text } => text.len(),
+            OrderedOp::Identify { address, user } => address.len() + user.len(),
+            _ => 0,
+        };
+        self.items.push(OrderedItem::Other(header, op));
+        self.count(header.zxid, ITEM_BYTES + text_bytes)
+    }
+
+    #[inline]
+    fn count(&mut self, zxid: Zxid, bytes: usize) -> usize {
+        self.last = zxid;
+        self.bytes += bytes;
+        bytes
+    }
+
+    /// Makes the next transaction start a new batch.
+    pub(crate) fn close_batch(&mut self) {
+        self.items.push(OrderedItem::CloseBatch);
+    }
+
+    /// Starts again without requests, after the transaction `last`.
+    pub(crate) fn reset(&mut self, last: Zxid) {
+        self.items.clear();
+        self.next = 0;
+        self.bodies.clear();
+        self.plans.clear();
+        self.identities.clear();
+        self.bytes = 0;
+        self.last = last;
+        self.is_long = false;
+    }
+
+    /// Adds what the executor needs besides the requests.
+    pub(crate) fn hand_over(&mut self, executor: Option<Box<Executor>>, committed: Zxid) {
+        self.executor = executor;
+        self.committed = committed;
+    }
+
+    pub(crate) fn take_executor(&mut self) -> Option<Box<Executor>> {
+        self.executor.take()
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the zxid of the last request, or of the last one before these.
+    pub(crate) fn last(&self) -> Zxid {
+        self.last
+    }
+
+    pub(crate) fn is_executed(&self) -> bool {
+        self.next == self.items.len()
+    }
+
+    pub(crate) fn is_long(&self) -> bool {
+        self.is_long
+    }
+}
