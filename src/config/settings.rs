@@ -42,7 +42,8 @@ declare_settings! {
     /// Number and placement of threads.
     threads: ThreadsSection {
         /// Number of threads that serve clients. 0: one per available CPU, minus one for the
-        /// sequencer from 4 CPUs and another for the apply stage from 8, and at most 16.
+        /// sequencer from 4 CPUs and another for the apply stage from 8, and at most 16. From 8,
+        /// automatic pinning leaves one for snapshots.
         shards: Option<usize> = None, number_or_auto(SHARDS_MAX as u64);
         /// Number of CPUs for which the server plans its threads, as it does under a CPU quota. Use
         /// it where the server has a share of a larger machine but no quota. 0: all available CPUs.
@@ -69,8 +70,8 @@ declare_settings! {
         profile: Option<String> = None, NAME_OR_EMPTY;
         /// Thread that applies committed writes to the tree. `shared` uses the sequencer's thread.
         /// `dedicated` uses a separate thread under load, so that the sequencer orders the next
-        /// writes meanwhile. `auto` chooses `dedicated` if a core remains beside the sequencer and
-        /// at least six shards.
+        /// writes meanwhile. From 8 CPUs, `auto` chooses `dedicated` if a core remains beside the
+        /// sequencer and at least five shards.
         apply: PipelinePlacement = PipelinePlacement::Auto, PLACEMENT;
         /// Time for which a thread polls for more work before it sleeps, in microseconds. Saves the
         /// wake-up time of the next request, and keeps a core busy while requests arrive. Use it

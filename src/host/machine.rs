@@ -100,6 +100,11 @@ impl Machine {
         self.numbers(|cpu| cpu.access == CpuAccess::Allowed)
     }
 
+    /// Returns the allowed CPUs between which the kernel moves threads.
+    pub fn scheduled(&self) -> Vec<usize> {
+        self.numbers(|cpu| cpu.access == CpuAccess::Allowed && !cpu.is_isolated)
+    }
+
     /// Counts the distinct values of `key`.
     pub fn count(&self, key: fn(&HardwareThread) -> usize) -> usize {
         self.cpus.iter().map(key).collect::<BTreeSet<_>>().len()

@@ -3,6 +3,7 @@
 //!
 //! A change of the affinity alone is an operator's decision. It is reported and left in place.
 
+use crate::os::spare_cpus;
 use falconer_host::cgroup;
 use falconer_host::cpu_list::cpu_list;
 
@@ -70,11 +71,11 @@ impl AffinityGuard {
             if cpuset != self.cpuset {
                 thread.restore(id);
                 moved.extend(
-                    (thread.wanted.len() == 1 && thread.actual != thread.wanted)
+                    (thread.has_own_cpu() && thread.actual != thread.wanted)
                         .then(|| thread.name.clone()),
                 );
             } else if actual != thread.actual {
-                moved.extend((thread.wanted.len() == 1).then(|| thread.name.clone()));
+                moved.extend(thread.has_own_cpu().then(|| thread.name.clone()));
                 thread.wanted = actual.clone();
                 thread.actual = actual;
             }
@@ -116,6 +117,11 @@ impl PlacedThread {
             wanted: cpus.into(),
             actual: cpus.into(),
         }
+    }
+
+    /// A single spare CPU is shared, and a thread may leave it by itself.
+    fn has_own_cpu(&self) -> bool {
+        self.wanted.len() == 1 && !spare_cpus::are(&self.wanted)
     }
 
     fn restore(&mut self, id: i32) {

@@ -7,7 +7,7 @@ use crate::control::{CoreMessage, PipelineMessage, ServerShared};
 use crate::data_dir::FileDisk;
 use crate::lifecycle::{die, give_up, restart};
 use crate::os::abort::AbortOnPanic;
-use crate::os::{allocator, memory, sys};
+use crate::os::{allocator, memory, spare_cpus, sys};
 use crate::preload::{HUGE_PAGES_FROM_BYTES, run_on_all_cpus};
 use falconer_config::thread_names::APPLY_THREAD;
 use falconer_core::pipeline::work::{
@@ -69,6 +69,7 @@ fn spawn_scrubs(server: Arc<ServerShared>) -> std::io::Result<mpsc::Sender<Arc<T
     let (sender, views) = mpsc::channel::<Arc<TreeView>>();
     thread::Builder::new().name("scrub".into()).spawn(move || {
         let _abort = AbortOnPanic;
+        spare_cpus::enter();
         for view in views {
             let started = Instant::now();
             let zxid = view.applied();
@@ -121,7 +122,13 @@ fn spawn(
             server.threads.register(name);
         }
         let mut worker = LaneWorker::new(disk.clone());
-        worker.enable_fast_loads(server.load_permit.clone(), run_on_all_cpus);
+        if lane == TaskLane::Snapshots {
+            spare_cpus::enter();
+            // This lane also loads the leader's snapshot, for which the server waits.
+            worker.enable_fast_loads(server.load_permit.clone(), |jobs| {
+                spare_cpus::leave_for(|| run_on_all_cpus(jobs))
+            });
+        }
         let mut huge_pages = HugePages::default();
         while let Some(first) = next_task(&tasks, &mut worker, &mut huge_pages) {
             let release_at = Instant::now() + RELEASE_EVERY;

@@ -3,7 +3,8 @@
 //!
 //! The *serial threads*, the pipeline and the apply stage, limit the write rate. They get whole
 //! cores that share an L3 cache, and the tree is allocated on their NUMA node. The shards get the
-//! nearest other cores. Background threads run anywhere but on the serial cores.
+//! nearest other cores. Background threads run anywhere but on the serial cores. Snapshots and scrubs
+//! keep to the *spare* CPUs among those, which have no pinned thread.
 
 mod cores;
 mod counts;
@@ -29,6 +30,8 @@ pub struct ThreadPlacement {
     apply: Option<Option<usize>>,
     /// The CPUs of all other threads.
     background: Vec<usize>,
+    /// The background CPUs without a pinned thread. Empty if no thread is pinned.
+    spare: Vec<usize>,
     /// Set if threads are pinned on a machine with several NUMA nodes.
     tree_node: Option<usize>,
     /// Why no thread is pinned.
@@ -57,19 +60,24 @@ impl ThreadPlacement {
             Pinning::Auto => ThreadPlacement::automatic(machine, config),
         };
         let serial = placement.serial_cpus(machine);
-        let is_spare = |cpu: &HardwareThread| {
+        let is_background = |cpu: &HardwareThread| {
             cpu.access == CpuAccess::Allowed && serial.iter().all(|taken| taken.core != cpu.core)
         };
         // A thread that starts on an isolated CPU stays there, beside whatever is pinned to it.
         let choices = [
-            machine.numbers(|cpu| is_spare(cpu) && !cpu.is_isolated),
-            machine.numbers(is_spare),
+            machine.numbers(|cpu| is_background(cpu) && !cpu.is_isolated),
+            machine.numbers(is_background),
             machine.allowed(),
         ];
         placement.background = choices
             .into_iter()
             .find(|cpus| !cpus.is_empty())
             .unwrap_or_default();
+        let pinned = placement.pinned_cpus();
+        if !pinned.is_empty() {
+            placement.spare = placement.background.clone();
+            placement.spare.retain(|cpu| !pinned.contains(cpu));
+        }
         let pipeline = placement.pipeline_cpu().and_then(|cpu| machine.cpu(cpu));
         if let Some(HardwareThread {
             node,
@@ -104,6 +112,7 @@ impl ThreadPlacement {
                 .has_apply
                 .then(|| cpus.get(counts.event_loops()).copied()),
             background: Vec::new(),
+            spare: Vec::new(),
             tree_node: None,
             unpinned_reason: None,
             problems: PlacementProblems::default(),
@@ -124,10 +133,7 @@ impl ThreadPlacement {
     }
 
     fn unpinned(machine: &Machine, config: &Settings, reason: String) -> ThreadPlacement {
-        let scheduled = machine
-            .numbers(|cpu| cpu.access == CpuAccess::Allowed && !cpu.is_isolated)
-            .len()
-            .max(1);
+        let scheduled = machine.scheduled().len().max(1);
         let cpus = scheduled.min(machine.quota.unwrap_or(usize::MAX));
         ThreadPlacement {
             unpinned_reason: Some(reason),
@@ -140,8 +146,13 @@ impl ThreadPlacement {
             Ok(ranked) => ranked,
             Err(reason) => return ThreadPlacement::unpinned(machine, config, reason),
         };
-        let counts = ThreadCounts::for_cores(config, &ranked);
         let cpus = cores::spread(&ranked).count();
+        // If the server takes only a part of the machine, the rest is spare.
+        let counts = if cpus < machine.scheduled().len() {
+            ThreadCounts::for_cores(config, &ranked)
+        } else {
+            ThreadCounts::with_spare_cpu(config, &ranked)
+        };
         if counts.total() <= cpus {
             return ThreadPlacement::on_cores(counts, &ranked);
         }
@@ -208,14 +219,13 @@ impl ThreadPlacement {
             .collect()
     }
 
+    fn pinned_cpus(&self) -> Vec<usize> {
+        let threads = self.cores.iter().chain(&self.apply);
+        threads.flatten().copied().collect()
+    }
+
     fn review_serial_threads(&mut self, machine: &Machine, serial: &[&HardwareThread]) {
-        let pinned: Vec<usize> = self
-            .cores
-            .iter()
-            .chain(&self.apply)
-            .flatten()
-            .copied()
-            .collect();
+        let pinned = self.pinned_cpus();
         let is_sibling = |cpu: &HardwareThread| {
             serial
                 .iter()
@@ -312,6 +322,10 @@ impl ThreadPlacement {
         &self.background
     }
 
+    pub fn spare_cpus(&self) -> &[usize] {
+        &self.spare
+    }
+
     pub fn tree_node(&self) -> Option<usize> {
         self.tree_node
     }
@@ -366,6 +380,9 @@ impl ThreadPlacement {
                 },
             )
         }));
+        if !self.spare.is_empty() {
+            rows.push(row("snapshots".into(), &self.spare));
+        }
         rows.push(row("background".into(), &self.background));
         rows
     }

@@ -21,7 +21,7 @@ pub(super) fn automatic(machine: &Machine, config: &Settings) -> Result<Vec<Phys
     if machine.quota.is_some() {
         return Err("a CPU quota shows that other containers share the CPUs".into());
     }
-    let scheduled = machine.numbers(|cpu| cpu.access == CpuAccess::Allowed && !cpu.is_isolated);
+    let scheduled = machine.scheduled();
     if scheduled.is_empty() {
         // The process was started on isolated CPUs, where unpinned threads would all stay on one.
         return Some(cores::best_first(&cores::of(machine, &machine.allowed())))

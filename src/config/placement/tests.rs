@@ -121,13 +121,7 @@ fn plan(machine: &Machine, toml: &str) -> ThreadPlacement {
 }
 
 fn pinned(placement: &ThreadPlacement) -> Vec<usize> {
-    placement
-        .cores
-        .iter()
-        .chain(&placement.apply)
-        .flatten()
-        .copied()
-        .collect()
+    placement.pinned_cpus()
 }
 
 fn assert_sound(name: &str, machine: &Machine, placement: &ThreadPlacement) {
@@ -353,11 +347,11 @@ fn stages_get_their_own_threads_as_cores_are_added() {
             (3, false, false),
             (3, true, false),
             (6, true, false),
-            (6, true, true),
+            (5, true, true),
             (16, true, true)
         ]
     );
-    assert_eq!(threads(8, 2, ""), (12, true, true));
+    assert_eq!(threads(8, 2, ""), (11, true, true));
     let set = [
         "threads.shards = 2",
         "threads.shards = 5",
@@ -369,7 +363,7 @@ fn stages_get_their_own_threads_as_cores_are_added() {
         set,
         [
             (2, false, false),
-            (5, true, false),
+            (5, true, true),
             (7, true, false),
             (8, false, false)
         ]
@@ -399,16 +393,14 @@ fn stages_get_their_own_threads_as_cores_are_added() {
 #[test]
 fn settings_that_cost_a_large_machine_its_serial_threads_are_reported() {
     let warnings = |cores, toml| plan(&flat(cores, 1), toml).check(true).unwrap().join("\n");
-    for toml in [
-        "threads.shards = 16",
-        "threads.shards = 15",
-        "threads.shards = 2",
-        "threads.shards = 16\nthreads.pinning = \"none\"",
+    for (toml, shards) in [
+        ("threads.shards = 16", 13),
+        ("threads.shards = 15", 13),
+        ("threads.shards = 2", 13),
+        ("threads.shards = 16\nthreads.pinning = \"none\"", 14),
     ] {
-        assert!(
-            warnings(16, toml).ends_with("unset threads.shards to run both beside 14 shards"),
-            "{toml}"
-        );
+        let remedy = format!("unset threads.shards to run both beside {shards} shards");
+        assert!(warnings(16, toml).ends_with(&remedy), "{toml}");
     }
     assert!(warnings(16, "threads.pipeline = \"shared\"").contains("unset threads.pipeline"));
     assert_eq!(
@@ -631,6 +623,37 @@ fn every_combination_of_settings_pins_each_cpu_at_most_once() {
                 );
             }
         }
+    }
+}
+
+#[test]
+fn snapshots_have_a_cpu_without_a_pinned_thread_from_eight_cores() {
+    for cores in 8..=40 {
+        for threads_per_core in [1, 2] {
+            let machine = flat(cores, threads_per_core);
+            let placement = plan(&machine, "");
+            assert_sound("spare", &machine, &placement);
+
+            let spare = placement.spare_cpus();
+            let is_pinned = |cpu| pinned(&placement).contains(cpu);
+            assert!(!spare.is_empty(), "{placement}");
+            assert!(!spare.iter().any(is_pinned), "{placement}");
+            assert!(placement.shards == 16 || spare.len() == 1, "{placement}");
+        }
+    }
+}
+
+#[test]
+fn a_spare_cpu_costs_no_shard_that_the_operator_asks_for_or_a_small_machine_needs() {
+    for (machine, toml, shards, spare) in [
+        (flat(8, 1), "threads.shards = 6", 6, ""),
+        (flat(8, 1), "threads.pinning = \"none\"", 6, ""),
+        (flat(10, 1), "threads.pinning = \"2-9\"", 6, "0-1"),
+        (in_cpuset(flat(8, 1), &[4, 5, 6, 7]), "", 3, ""),
+    ] {
+        let placement = plan(&machine, toml);
+        assert_eq!(placement.shards, shards, "{toml}");
+        assert_eq!(cpu_ranges(placement.spare_cpus()), spare, "{toml}");
     }
 }
 

@@ -1,7 +1,7 @@
 //! Measures this process's memory use and limit, and returns free memory to the system. A value
 //! that the kernel does not report is 0.
 
-use super::{allocator, sys};
+use super::{allocator, spare_cpus, sys};
 use falconer_core::shard::MemoryMeter;
 use falconer_host::cgroup;
 use falconer_host::memory::AvailableMemory;
@@ -54,6 +54,7 @@ pub(crate) fn release_regularly(memory_bytes_max: u64) -> io::Result<()> {
 
     let available = AvailableMemory::find();
     let release = move || {
+        spare_cpus::enter();
         loop {
             for _ in 0..MEASUREMENTS_PER_RELEASE {
                 measure_ceiling(&available);
@@ -72,6 +73,7 @@ pub(crate) fn release_regularly(memory_bytes_max: u64) -> io::Result<()> {
 /// and the memory thread may be busy for longer.
 fn start_socket_thread() -> io::Result<()> {
     let measure = || {
+        spare_cpus::enter();
         loop {
             thread::park();
             measure_socket_buffers();

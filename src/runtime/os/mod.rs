@@ -7,6 +7,7 @@ pub(crate) mod listener;
 pub(crate) mod memory;
 pub(crate) mod readiness;
 mod replacement;
+pub(crate) mod spare_cpus;
 pub(crate) mod sys;
 
 pub use listener::{ReservedPort, bind_tcp};

@@ -30,6 +30,7 @@ use crate::logging;
 use crate::membership_file::MembershipFile;
 use crate::os::memory;
 use crate::os::readiness;
+use crate::os::spare_cpus;
 use crate::os::sys;
 use crate::peer::links::{
     DurableClusterState, PeerAddress, PeerConnector, PeerConnectorConfig, SharedClusterState,
@@ -250,6 +251,7 @@ fn place_main_thread(placements: &ThreadPlacement) {
         );
     }
     logging::confine_writer(&sys::background_cpus());
+    spare_cpus::set(placements.spare_cpus());
     let Some(node) = placements.tree_node() else {
         return;
     };

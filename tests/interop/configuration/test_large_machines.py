@@ -96,8 +96,20 @@ def test_threads_run_where_the_plan_says(make_server, tmp_path, library, layout,
 
     checked = subprocess.run([*server.falconer_command(), "--check", "--strict"], capture_output=True, text=True, check=True)
     assert tomllib.loads(checked.stdout)["server"]["id"] == server_id
-    table = dict(line.split()[1:3] for line in checked.stdout.split("# THREAD")[1].splitlines()[1:-1])
+    table = dict(line.split()[1:3] for line in checked.stdout.split("# THREAD")[1].splitlines()[1:-2])
     assert {name: {int(cpu)} for name, cpu in table.items()} == {name: threads[name] for name in table} and len(table) == 18
+
+
+@pytest.mark.parametrize(("cores", "smt"), [(8, 1), (18, 1), (8, 2)])
+def test_snapshots_and_scrubs_share_no_cpu_with_a_pinned_thread(make_server, tmp_path, library, cores, smt):
+    machine = FakeMachine(tmp_path, library, cores, cores, cores, cores, smt=smt)
+    server = make_server(BASE, flags=["--shards", "0"], prefix=machine.prefix).start()
+    slow = ("snapshots", "scrub", "memory")
+    wire.eventually(lambda: machine.affinities(server).keys() >= {*slow, "apply"})
+
+    threads = machine.affinities(server)
+    pinned = set().union(*(cpus for name, cpus in threads.items() if name.startswith(("shard-", "pipeline", "apply"))))
+    assert all(threads[name] and threads[name].isdisjoint(pinned) for name in slow), threads
 
 
 def test_the_tree_is_allocated_on_the_node_of_the_pipeline(make_server, tmp_path, library):
