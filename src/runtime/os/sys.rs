@@ -221,9 +221,12 @@ pub(crate) fn prefer_node(node: usize) -> io::Result<bool> {
 }
 
 /// Undoes [`prefer_node`] for the calling thread, which then allocates on the node that it runs on.
+///
+/// The default policy would allocate there too. But under it, automatic NUMA balancing moves the
+/// pages that the thread reads to that node, including those of the tree.
 pub(crate) fn prefer_local_node() -> io::Result<()> {
     PREFERRED_NODE.get().map_or(Ok(()), |_| {
-        set_memory_policy(libc::MPOL_DEFAULT, &NodeMask::default())
+        set_memory_policy(libc::MPOL_LOCAL, &NodeMask::default())
     })
 }
 

@@ -117,7 +117,7 @@ def test_the_tree_is_allocated_on_the_node_of_the_pipeline(make_server, tmp_path
     server = make_server(BASE, flags=["--shards", "0"], prefix=machine.prefix).start()
     assert "the tree is on NUMA node 0" in server.log()
     maps = server.threads("numa_maps")
-    assert [maps[name][1] for name in ("pipeline", "apply", "prefault", "shard-15")] == ["prefer:0"] * 3 + ["default"]
+    assert [maps[name][1] for name in ("pipeline", "apply", "prefault", "shard-15")] == ["prefer:0"] * 3 + ["local"]
 
 
 def test_impossible_settings_are_reported(tmp_path, library):
