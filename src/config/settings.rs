@@ -68,7 +68,7 @@ declare_settings! {
         /// Name or file of the profile, whose settings the configuration overrides. `--profile`
         /// takes precedence.
         profile: Option<String> = None, NAME_OR_EMPTY;
-        /// Thread that applies committed writes to the tree. `shared` uses the sequencer's thread.
+        /// Thread that applies writes to the tree. `shared` uses the sequencer's thread.
         /// `dedicated` uses a separate thread under load, so that the sequencer orders the next
         /// writes meanwhile. From 8 CPUs, `auto` chooses `dedicated` if a core remains beside the
         /// sequencer and at least five shards.
