@@ -3,6 +3,7 @@
 use crate::process::SimProcess;
 use crate::server_list::SimServerList;
 use falconer_core::pipeline::ClockReading;
+use falconer_log::recovery::RecoveredLog;
 use falconer_log::testing::disk::SimDisk;
 use falconer_wire::data_format;
 use falconer_wire::random::SimRng;
@@ -127,5 +128,17 @@ impl SimMachine {
             run: 0,
             formats: 0,
         }
+    }
+
+    /// Salts the id of the next run. `is_similar`: see [`crate::plan::RunPlan::similar_run_ids`].
+    pub(crate) fn name_run(&self, found: RecoveredLog, is_similar: bool) -> RecoveredLog {
+        let mut salt = self.salt;
+        let mut found = found.salted(salt);
+        let is_like_last = |run: u32| run != self.run && run as u16 == self.run as u16;
+        while is_similar && !is_like_last(found.run()) {
+            salt += 1;
+            found = found.salted(salt);
+        }
+        found
     }
 }

@@ -286,6 +286,9 @@ pub struct RunPlan {
     /// The budgets for writes and for waiting input are so small that a few clients exhaust them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub small_budgets: bool,
+    /// The run ids of each server have the same lower half, as by chance one pair in 65,536 has.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub similar_run_ids: bool,
     /// The faults with their injection times in ms, in order.
     pub faults: Vec<(u64, Fault)>,
 }
@@ -354,6 +357,7 @@ impl RunPlan {
             log_bytes_max: None,
             retains_logs: false,
             sleeps: false,
+            similar_run_ids: false,
             small_budgets: false,
             faults: Vec::new(),
         }

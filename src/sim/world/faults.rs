@@ -752,6 +752,7 @@ impl World {
             edits_list: self.plan.edited_list().is_some(),
             seed: self.plan.seed ^ u64::from(server) << 32,
         };
+        let similar_run_ids = self.plan.similar_run_ids;
         let machine = self.machine(server);
         let fails = machine.fail_read.take();
         if let Some(read) = fails {
@@ -784,7 +785,7 @@ impl World {
             newest_record::begin_run(&machine.disk, found);
         }
         let started = opened
-            .map(|found| found.salted(machine.salt))
+            .map(|found| machine.name_run(found, similar_run_ids))
             .map_err(LoadError::from)
             .and_then(|found| {
                 Ok((
