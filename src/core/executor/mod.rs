@@ -17,7 +17,7 @@ pub(crate) use spares::SpareBuffers;
 
 use crate::cost;
 use crate::handoff::committed::{ExecutedBatch, Recipients};
-use crate::prepare::{PlannedChange, PrepareConfig, Preparer, Requester};
+use crate::prepare::{PlannedChange, PrepareConfig, Preparer, Removals, Requester};
 use falconer_tree::{PathPlan, PathPlans, TreeState};
 use falconer_wire::batch::Batch;
 use falconer_wire::code::Code;
@@ -278,12 +278,21 @@ impl Run<'_> {
         let expected_bytes = ops.encoded_bytes() + (1 + ops.count) * TXN_OVERHEAD_BYTES;
         self.batch.make_room(self.state, expected_bytes);
         let own_plans = plans.own.clone();
+        let mut removals = Removals::Skipped;
         loop {
+            plans.own = own_plans.clone();
             let mut multi = self.batch.begin_multi(self.state, header, self.recipients);
             let next_plan = |state: &TreeState| plans.next(state);
-            let (decision, nodes) =
-                self.preparer
-                    .multi(requester, &mut multi.applier, ops, next_plan);
+            let applier = &mut multi.applier;
+            let outcome = self
+                .preparer
+                .multi(requester, applier, ops, removals, next_plan);
+            let Some((decision, nodes)) = outcome else {
+                falconer_wire::mark!("multi executed again with its removals");
+                multi.undo();
+                removals = Removals::Applied;
+                continue;
+            };
 
             let changes = match decision {
                 Ok(changes) => changes,
@@ -302,7 +311,6 @@ impl Run<'_> {
             // An `auth` ACL has expanded beyond the estimate.
             falconer_wire::mark!("multi executed again in a new batch");
             self.batch.close(self.state);
-            plans.own = own_plans.clone();
         }
     }
 

@@ -12,6 +12,7 @@ mod quota;
 
 pub(crate) use context::RejectionLog;
 pub use context::{RequestContext, Requester};
+pub(crate) use multi::Removals;
 pub use outcome::PlannedChange;
 
 use crate::acl::root_acl;

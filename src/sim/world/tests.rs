@@ -59,6 +59,7 @@ const RAREST: &[&str] = &[
     "ensemble stops after losing a quorum of disks",
     "executed requests of a lost leadership discarded",
     "multi executed again in a new batch",
+    "multi executed again with its removals",
     "tree recalled to revert uncommitted writes",
     "follower reconnects after a stalled sync",
     "follower with a stalled log disconnects its clients",
