@@ -8,6 +8,7 @@ use falconer_wire::feed::{FeedChange, FeedChangeKind, FeedPosition};
 use falconer_wire::jute::{
     JuteReader, Malformed, write_bool, write_buffer, write_i32, write_i64, write_string,
 };
+use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::record::{Acl, Stat};
 use falconer_wire::text;
 use falconer_wire::txn::ArchivedTxn;
@@ -124,6 +125,24 @@ impl ChangeBatch {
             changes: Vec::with_capacity(txns),
             encoded: Vec::with_capacity(2 * batch_bytes),
             ..ChangeBatch::default()
+        }
+    }
+
+    /// Makes room for the new and the previous values of a batch that is larger than expected.
+    pub(super) fn reserve(&mut self, batch_bytes: usize) {
+        if self.encoded.capacity() < 2 * batch_bytes {
+            // The paths and Stats take the extra block.
+            self.encoded.reserve(2 * batch_bytes + BLOCK_BYTES);
+        }
+    }
+
+    /// Frees the memory of an estimate that was far too large. It would count towards the feed's limit.
+    pub(super) fn trim(&mut self, batch_bytes: usize) {
+        if self.encoded.capacity() > 4 * batch_bytes {
+            self.encoded.shrink_to(2 * batch_bytes);
+        }
+        if self.changes.capacity() > 2 * self.changes.len() {
+            self.changes.shrink_to_fit();
         }
     }
 

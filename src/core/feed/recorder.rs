@@ -19,6 +19,7 @@ use falconer_tree::{
 };
 use falconer_wire::batch::Batch;
 use falconer_wire::feed::FeedChangeKind;
+use falconer_wire::limits::BATCH_BYTES_POOLED;
 use falconer_wire::record::{Acl, Stat};
 use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn, Origin};
 use falconer_wire::zxid::Zxid;
@@ -438,7 +439,18 @@ impl ChangeRecorder {
         }
     }
 
-    pub(crate) fn finish(self, batch: &Batch) -> ChangeBatch {
+    /// Call before each transaction, with the size of the batch up to its end.
+    #[inline]
+    pub(crate) fn expect(&mut self, batch_bytes: usize) {
+        // A buffer that grew in steps would leave several copies of a large value behind, which no
+        // reservation covers.
+        if batch_bytes > BATCH_BYTES_POOLED {
+            self.batch.reserve(batch_bytes);
+        }
+    }
+
+    pub(crate) fn finish(mut self, batch: &Batch) -> ChangeBatch {
+        self.batch.trim(batch.bytes().len());
         self.batch.of_batch(batch, self.after)
     }
 

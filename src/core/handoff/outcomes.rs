@@ -141,7 +141,10 @@ impl Outcomes {
             paths: true,
         };
         match &mut self.recorder {
-            Some(recorder) => recorder.apply(state, txn, plans, &mut self.output),
+            Some(recorder) => {
+                recorder.expect(batch_bytes.len());
+                recorder.apply(state, txn, plans, &mut self.output);
+            }
             None => state.apply_unsettled(txn, plans, &mut self.output, want),
         }
         self.add(state, before, txn, batch_bytes, recipients);
@@ -207,6 +210,7 @@ impl Outcomes {
         recipients: &Recipients,
     ) {
         if let (Some(recorder), Some(view)) = (&mut self.recorder, &before.view) {
+            recorder.expect(batch_bytes.len());
             recorder.record_applied(view, state, txn, &mut self.output);
         }
         let view = before.view.filter(|_| before.is_for_reads);
