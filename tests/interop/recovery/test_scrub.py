@@ -8,7 +8,7 @@ import shutil
 import signal
 import subprocess
 import threading
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 import bit_flips
@@ -43,6 +43,11 @@ def upgrade(server):
     server.terminate()
     del server.falconer_command
     return server.spawn()
+
+
+def suspend(server):
+    server.child.send_signal(signal.SIGSTOP)
+    os.waitpid(server.pid, os.WUNTRACED)
 
 
 def write_a_snapshot(server):
@@ -112,20 +117,25 @@ def test_a_corrupt_replica_quarantines_its_files_and_resynchronises(make_ensembl
 
 
 def test_a_leader_whose_wrong_data_matches_its_digest_is_outvoted(make_ensemble):
-    # The followers are suspended, so that the leader holds the write without applying it.
+    # A leader applies its own writes at once. So a follower holds the write without applying it, and then inherits the leadership.
     ensemble = make_ensemble(3, RARELY_MS, profile="[replication]\nelection_timeout_ms = 12000\nleaderless_ms = 24000\n")
-    leader, others, value = ensemble.leader(), followers(ensemble), b"a value that changes before it is applied"
-    with connected(leader) as client:
-        for server in others:
-            server.child.send_signal(signal.SIGSTOP)
-            os.waitpid(server.pid, os.WUNTRACED)
-        written = client.set_async(PATH, value)
+    first, (leader, other), value = ensemble.leader(), followers(ensemble), b"a value that changes before it is applied"
+    with connected(first) as client:
+        suspend(leader)
+        suspend(other)
+        client.set_async(PATH, value)
+        wire.eventually(lambda: value in first_log_bytes(first))
+        suspend(first)
+        leader.child.send_signal(signal.SIGCONT)
         wire.eventually(lambda: value in first_log_bytes(leader))
         assert flip_copies(leader, value, 0)
-        for server in others:
-            server.child.send_signal(signal.SIGCONT)
-        with suppress(KazooException):
-            written.get(30)
+        other.kill()
+        first.kill()
+
+        # The other follower has never read the write, so it cannot win the election.
+        other.spawn()
+        wire.eventually(lambda: "elected leader" in leader.log())
+        first.spawn()
     record = wait_for_repair(leader)
     assert record["quarantined"] and "differs from that of a quorum" in record["cause"]
     assert read(leader) == value
