@@ -33,7 +33,7 @@ impl Preparer {
     /// Validates and applies the operations up to the first that fails. The caller then keeps or
     /// undoes them. Also returns the number of nodes that they have changed.
     ///
-    /// Returns `None` if it has skipped a removal and found no failure. The caller must then undo
+    /// Returns `None` if it has skipped a removal and found no certain failure. The caller must then undo
     /// the operations, and call again with [`Removals::Applied`].
     pub(crate) fn multi<'r>(
         &mut self,
@@ -94,6 +94,8 @@ impl Preparer {
         let nodes = (changes.len() + weight) as u64;
         let code = match outcome {
             Ok(()) => return skipped.is_empty().then_some((Ok(changes), nodes)),
+            // A removal may make room under the session's limit on ephemeral nodes.
+            Err(Some(Code::SYSTEM_ERROR)) if !skipped.is_empty() => return None,
             Err(code) => code?,
         };
         let not_attempted = repeat_n(Code::RUNTIME_INCONSISTENCY, ops.count - changes.len() - 1);

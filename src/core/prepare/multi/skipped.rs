@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound::{Included, Unbounded};
 
 /// The nodes there define quotas and count their usage, so they are tied to other subtrees.
-const SYSTEM_NODES: &str = "/zookeeper";
+const QUOTAS: &str = "/zookeeper/quota";
 
 #[derive(Default)]
 pub(super) struct SkippedRemovals {
@@ -48,7 +48,7 @@ impl SkippedRemovals {
 
     /// Returns false if the removal cannot be skipped.
     pub(super) fn add(&mut self, top: &str, weight: usize) -> bool {
-        if paths::is_within(top, SYSTEM_NODES) {
+        if paths::is_within(top, QUOTAS) {
             return false;
         }
         self.tops.insert(key(top));
@@ -56,35 +56,39 @@ impl SkippedRemovals {
         true
     }
 
-    /// Returns whether the request might have another result after the removals.
+    /// Returns whether the removals have changed a node or a quota that decides the request.
     pub(super) fn may_affect(&self, request: &Request<'_>, state: &TreeState) -> bool {
         let path = request.path().expect("every change has a path");
+        if paths::is_within(path, QUOTAS) || self.overlap(path) {
+            return true;
+        }
+
+        // The name of a sequential node is not known yet, and may be that of a top node.
         let create = as_create(request);
-
-        // A removal makes room under a quota, and under the limit on ephemeral nodes.
-        let may_grow = create.is_some() || matches!(request, Request::SetData { .. });
-        if may_grow && state.quota(path).is_some() {
-            return true;
-        }
-        if create.is_some_and(|create| create.mode.is_ephemeral()) {
-            return true;
-        }
-
-        // The name of a sequential node is not known yet.
         let is_sequential = create.is_some_and(|create| create.mode.is_sequential());
+        if is_sequential && self.has_top_with_prefix(path) {
+            return true;
+        }
+
+        let may_grow = create.is_some() || matches!(request, Request::SetData { .. });
         let known = if is_sequential {
             paths::parent(path).unwrap_or(path)
         } else {
             path
         };
-        paths::is_within(known, SYSTEM_NODES) || self.overlap(&key(known))
+        let quota = state.quota(known);
+        may_grow && quota.is_some_and(|quota| self.overlap(quota.top))
     }
 
     /// Returns whether the node is in a skipped subtree, or above one.
-    fn overlap(&self, key: &str) -> bool {
-        let mut before = self.tops.range::<str, _>((Unbounded, Included(key)));
-        let mut after = self.tops.range::<str, _>((Included(key), Unbounded));
-        before.next_back().is_some_and(|top| key.starts_with(top))
-            || after.next().is_some_and(|top| top.starts_with(key))
+    fn overlap(&self, path: &str) -> bool {
+        let key = key(path);
+        let mut before = self.tops.range::<str, _>((Unbounded, Included(&*key)));
+        before.next_back().is_some_and(|top| key.starts_with(top)) || self.has_top_with_prefix(&key)
+    }
+
+    fn has_top_with_prefix(&self, prefix: &str) -> bool {
+        let mut after = self.tops.range::<str, _>((Included(prefix), Unbounded));
+        after.next().is_some_and(|top| top.starts_with(prefix))
     }
 }

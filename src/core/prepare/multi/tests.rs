@@ -4,11 +4,16 @@ use super::*;
 use crate::acl::identities::Identities;
 use crate::prepare::PrepareConfig;
 use falconer_tree::{ApplyOptions, ApplyOutput};
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::batch::BatchBuilder;
 use falconer_wire::random::SimRng;
 use falconer_wire::request::{CreateRequest, OPEN_ACL};
+use falconer_wire::txn::{Op, Origin, Txn};
+use falconer_wire::zxid::Zxid;
 
 /// More than any multi here has operations.
 const CHILDREN: usize = 10;
+const SESSION: i64 = 1;
 
 fn create_with<'a>(path: &'a str, data: &'a [u8], mode: CreateMode) -> Request<'a> {
     Request::Create(CreateRequest {
@@ -35,20 +40,40 @@ fn remove_all(path: &str) -> Request<'_> {
     })
 }
 
+fn state_with_session() -> TreeState {
+    let mut state = TreeState::new(false);
+    let txn = Txn {
+        zxid: state.applied().next(),
+        time_ms: 0,
+        session: SESSION,
+        origin: Origin::default(),
+        op: Op::CreateSession {
+            timeout_ms: 5000,
+            password: [0; 16],
+        },
+    };
+    let mut builder = BatchBuilder::default();
+    builder.push(&txn).unwrap();
+    state.replay(&builder.close(0, Zxid::ZERO, 0, AlignedBuf::with_capacity(0)));
+    state
+}
+
 struct TestTree {
     state: TreeState,
     preparer: Preparer,
 }
 
 impl TestTree {
-    /// Three large subtrees. One has the next sequential name, and one fills the quota of `/q`.
+    /// Three large subtrees. One has all the ephemeral nodes that the session may have, one has the
+    /// next sequential name, and one fills the quota of `/q`.
     fn new() -> TestTree {
-        let config = PrepareConfig {
+        let mut config = PrepareConfig {
             enforce_quota: true,
             ..PrepareConfig::default()
         };
+        config.rules.ephemeral_weight_max = 1;
         let mut tree = TestTree {
-            state: TreeState::new(false),
+            state: state_with_session(),
             preparer: Preparer::new(config),
         };
         let limits = format!("count=-1,bytes=-1=;countHardLimit={}", CHILDREN + 2);
@@ -73,6 +98,7 @@ impl TestTree {
                 tree.keep(&[create(&format!("{top}/{child}"))]);
             }
         }
+        tree.keep(&[create_with("/a/e", b"", CreateMode::Ephemeral)]);
         tree
     }
 
@@ -91,7 +117,7 @@ impl TestTree {
         let encoded = MultiOps::encode_ops(requests);
         let ops = MultiOps::from_encoded(&encoded).unwrap();
         let ids = Identities::default();
-        let requester = Requester::new(1, &ids, 0, false);
+        let requester = Requester::new(SESSION, &ids, 0, false);
         let mut output = ApplyOutput::default();
         let zxid = self.state.applied().next();
         let mut applier = self
@@ -114,10 +140,16 @@ impl TestTree {
 
 #[test]
 fn a_multi_that_fails_elsewhere_removes_no_subtree() {
-    let requests = [remove_all("/a"), remove_all("/q"), check("/a-b", 7)];
-    let codes = vec![Code::OK, Code::OK, Code::BAD_VERSION];
+    let requests = [
+        remove_all("/a"),
+        remove_all("/q"),
+        create_with("/item-", b"", CreateMode::PersistentSequential),
+        check("/zookeeper/config", -1),
+        check("/a-b", 7),
+    ];
+    let codes = vec![Code::OK, Code::OK, Code::OK, Code::OK, Code::BAD_VERSION];
     let outcome = TestTree::new().run(&requests, Removals::Skipped, false);
-    assert_eq!(outcome, Some((Some(codes), 2)));
+    assert_eq!(outcome, Some((Some(codes), 4)));
 }
 
 #[test]
@@ -159,12 +191,13 @@ fn skipping_removals_never_changes_a_result() {
     for _ in 0..5000 {
         let mut next_request = || {
             let path = PATHS[rng.below(PATHS.len())];
-            match rng.below(8) {
+            match rng.below(9) {
                 0..3 => remove_all(TOPS[rng.below(TOPS.len())]),
                 3 => remove_all(path),
                 4 => create(path),
                 5 => create_with(path, b"", CreateMode::PersistentSequential),
                 6 => check(path, rng.below(2) as i32 - 1),
+                7 => create_with(path, b"", CreateMode::Ephemeral),
                 _ => Request::Delete {
                     path: path.into(),
                     version: -1,
