@@ -42,8 +42,8 @@ declare_settings! {
     /// Number and placement of threads.
     threads: ThreadsSection {
         /// Number of threads that serve clients. 0: one per available CPU, minus one for the
-        /// sequencer from 4 CPUs and another for the apply stage from 8, and at most 16. From 8,
-        /// automatic pinning leaves one for snapshots.
+        /// sequencer from 4 CPUs and another for the apply stage from 8, and at most 16. Beside an
+        /// apply stage, automatic pinning leaves one for snapshots.
         shards: Option<usize> = None, number_or_auto(SHARDS_MAX as u64);
         /// Number of CPUs for which the server plans its threads, as it does under a CPU quota. Use
         /// it where the server has a share of a larger machine but no quota. 0: all available CPUs.
