@@ -18,7 +18,7 @@ pub(crate) use spares::SpareBuffers;
 use crate::cost;
 use crate::handoff::committed::{ExecutedBatch, Recipients};
 use crate::prepare::{PlannedChange, PrepareConfig, Preparer, Removals, Requester};
-use falconer_tree::{PathPlan, PathPlans, TreeState};
+use falconer_tree::{PathPlan, PathPlans, TreeState, discard_copy};
 use falconer_wire::batch::Batch;
 use falconer_wire::code::Code;
 use falconer_wire::extension::opcode::REMOVE_RECURSIVE;
@@ -127,7 +127,7 @@ impl Executor {
                     break;
                 }
                 Progress::Encoded => {
-                    requests.bodies = Vec::new();
+                    discard_copy(std::mem::take(&mut requests.bodies));
                     run.batch.apply_last(run.state, None, recipients);
                 }
                 Progress::Applied => {}

@@ -205,13 +205,13 @@ impl ChangeRecorder {
             ArchivedOp::Change(write @ ArchivedChange::Create { .. }) => {
                 (write, FeedChangeKind::Created)
             }
-            ArchivedOp::Change(write @ ArchivedChange::SetData { path, .. })
-                if let [plan] = plans =>
-            {
-                self.push_previous(
-                    tree.find_planned(path, plan)
-                        .map(|node| (node.data(), node.stat())),
-                );
+            ArchivedOp::Change(write @ ArchivedChange::SetData { path, .. }) => {
+                // A very large write comes without a plan.
+                let node = match plans {
+                    [plan] => tree.find_planned(path, plan),
+                    _ => tree.find(path),
+                };
+                self.push_previous(node.map(|node| (node.data(), node.stat())));
                 (write, FeedChangeKind::DataChanged)
             }
             _ => {

@@ -296,14 +296,32 @@ impl HeapRegion {
 
 /// Returns the memory of free rows to the operating system. They may then read as zeros.
 pub(super) fn discard_pages<const SLOTS: usize>(rows: &[Row<SLOTS>]) {
+    // SAFETY: the slice consists of atomic integers, which may change behind a shared reference.
+    unsafe { discard_range(rows.as_ptr().cast::<u8>().cast_mut(), size_of_val(rows)) };
+}
+
+/// Frees a copy of a request. A very large one returns its pages to the operating system first. The
+/// allocator would do that only later, and no reservation covers them once the next copy exists.
+pub fn discard_copy(mut buffer: Vec<u8>) {
+    // Smaller writes make no reservation.
+    const BYTES_MIN: usize = 4 << 20;
+    if buffer.len() > BYTES_MIN {
+        // SAFETY: this function owns the bytes.
+        unsafe { discard_range(buffer.as_mut_ptr(), buffer.len()) };
+    }
+}
+
+/// Returns the whole pages in a range to the operating system.
+///
+/// # Safety
+/// The caller must have the right to overwrite the range with zeros.
+unsafe fn discard_range(start: *mut u8, len: usize) {
     // SAFETY: `sysconf` only returns a number.
     let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
-    let start = rows.as_ptr().cast::<u8>().cast_mut();
     let skipped = start.align_offset(page_bytes);
-    let bytes = size_of_val(rows).saturating_sub(skipped) / page_bytes * page_bytes;
+    let bytes = len.saturating_sub(skipped) / page_bytes * page_bytes;
 
-    // SAFETY: the pages lie within the slice. It consists of atomic integers, which may change
-    // behind a shared reference.
+    // SAFETY: the pages lie within the range.
     unsafe {
         libc::madvise(
             start.wrapping_add(skipped).cast(),

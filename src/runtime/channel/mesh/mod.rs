@@ -377,7 +377,12 @@ impl ByteConsumer {
         self.read = next;
         match found {
             ByteRingEntry::Wrap => None,
-            ByteRingEntry::Large => Some(f(&self.take_large()[LEN_BYTES..])),
+            ByteRingEntry::Large => {
+                let record = self.take_large();
+                let result = f(&record[LEN_BYTES..]);
+                falconer_tree::discard_copy(record);
+                Some(result)
+            }
             ByteRingEntry::Record(more) => Some(more),
         }
     }
