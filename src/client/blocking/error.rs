@@ -11,7 +11,7 @@ pub enum ClientError {
     /// Holds the reason for each server.
     #[error("cannot connect to any server: {0}")]
     NoServer(String),
-    /// A handshake failed in a way that another server would not mend.
+    /// A handshake failed, and would also fail on another server.
     #[error(transparent)]
     Session(#[from] SessionError),
 }

@@ -42,7 +42,7 @@ pub(crate) struct Outcomes {
     previous: Option<Origin>,
 }
 
-/// The tree before a multi, for whoever needs it afterwards.
+/// The tree before a multi, for the change feed and for reads that precede the multi.
 pub(crate) struct BeforeMulti {
     view: Option<Arc<TreeView>>,
     is_for_reads: bool,
