@@ -97,6 +97,9 @@ pub trait Disk {
     /// Starts writing the file's cached data to the disk, so that the next [`Disk::sync`] has less
     /// to wait for. Makes nothing durable, and leaves errors to that sync.
     fn start_writeback(&self, _file: &Self::File) {}
+    /// Sets whether reads and writes of a snapshot bypass the page cache, if the file system allows
+    /// that. They must then be block-aligned.
+    fn bypass_cache(&self, _file: &Self::File, _bypasses: bool) {}
     /// Frees the disk space of the file from `offset` on, if the file system can. Its length stays,
     /// and those bytes may then read as zero.
     fn release_from(&self, _file: &Self::File, _offset: u64) -> Result<(), Errno> {
@@ -158,6 +161,9 @@ where
     }
     fn start_writeback(&self, file: &Self::File) {
         (**self).start_writeback(file);
+    }
+    fn bypass_cache(&self, file: &Self::File, bypasses: bool) {
+        (**self).bypass_cache(file, bypasses);
     }
     fn forget_cache(&self, file: &Self::File) -> Result<(), Errno> {
         (**self).forget_cache(file)

@@ -11,7 +11,10 @@
 //! it. Each chunk is verified before it is passed on, but the file as a whole is known to be valid
 //! only once its trailer has been checked.
 
+mod file;
 pub mod stream;
+
+pub use file::SnapshotFile;
 
 use super::disk::{Disk, Errno};
 use crc32c::{crc32c, crc32c_append};
@@ -27,10 +30,8 @@ const END_BYTES: usize = 64;
 const CHUNK_HEADER_BYTES: usize = 16;
 /// The largest payload of one chunk.
 pub const CHUNK_BYTES_MAX: usize = 256 << 20;
-/// Bytes written per fsync. Kept small because a log write may have to wait for them.
-const WRITE_BYTES: usize = 2 << 20;
-/// Read size for verifying written data.
-const READ_BACK_BYTES: usize = 256 << 10;
+/// See [`SnapshotFileEncoder::chunk_in_steps`].
+const STEP_BYTES: usize = 2 << 20;
 
 /// Identifies a complete snapshot, with the length and digest to verify its file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -122,15 +123,21 @@ impl SnapshotFileEncoder {
         encoder
     }
 
-    fn emit(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
+    /// Takes note of the next bytes of the file.
+    fn count(&mut self, bytes: &[u8]) {
         self.hash.update(bytes);
         self.bytes += bytes.len() as u64;
+    }
+
+    fn emit(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
+        self.count(bytes);
         out.extend_from_slice(bytes);
     }
 
     /// Appends a chunk of at most [`CHUNK_BYTES_MAX`] bytes. Loading preserves chunk boundaries.
     pub fn chunk(&mut self, payload: &[u8], out: &mut Vec<u8>) {
-        self.begin_chunk(&[payload], out);
+        let header = self.begin_chunk(&[payload]);
+        self.emit(&header, out);
         self.emit(payload, out);
     }
 
@@ -142,15 +149,17 @@ impl SnapshotFileEncoder {
         out: &mut Vec<u8>,
         mut drain: impl FnMut(&mut Vec<u8>) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.begin_chunk(parts, out);
-        for step in parts.iter().flat_map(|part| part.chunks(WRITE_BYTES)) {
+        let header = self.begin_chunk(parts);
+        self.emit(&header, out);
+        for step in parts.iter().flat_map(|part| part.chunks(STEP_BYTES)) {
             self.emit(step, out);
             drain(out)?;
         }
         Ok(())
     }
 
-    fn begin_chunk(&mut self, parts: &[&[u8]], out: &mut Vec<u8>) {
+    /// Returns the header of the next chunk.
+    fn begin_chunk(&mut self, parts: &[&[u8]]) -> [u8; CHUNK_HEADER_BYTES] {
         let payload_bytes: usize = parts.iter().map(|part| part.len()).sum();
         assert!(
             payload_bytes <= CHUNK_BYTES_MAX,
@@ -164,9 +173,9 @@ impl SnapshotFileEncoder {
             .iter()
             .fold(crc32c(&header[..12]), |crc, part| crc32c_append(crc, part));
         header[12..16].copy_from_slice(&crc.to_le_bytes());
-        self.emit(&header, out);
         self.chunks += 1;
         self.payload_bytes += payload_bytes as u64;
+        header
     }
 
     /// Appends the trailer.
@@ -185,96 +194,6 @@ impl SnapshotFileEncoder {
             bytes: self.bytes,
             digest,
         }
-    }
-}
-
-/// A snapshot file being written on the background thread. Dropping it unfinished leaves an
-/// unreferenced file; [`SnapshotFile::abandon`] removes the file.
-pub struct SnapshotFile<D: Disk> {
-    disk: D,
-    file: D::File,
-    name: String,
-    encoder: SnapshotFileEncoder,
-    pending: Vec<u8>,
-    written: u64,
-}
-
-impl<D: Disk> SnapshotFile<D> {
-    /// Creates the file for the snapshot at `position`.
-    pub fn create(disk: D, cluster: u128, position: LogPosition) -> Result<SnapshotFile<D>, Errno> {
-        let name = file_name(position.zxid);
-        let file = disk.create(&name)?;
-        let mut pending = Vec::with_capacity(2 * WRITE_BYTES);
-        let encoder = SnapshotFileEncoder::new(cluster, position, &mut pending);
-        Ok(SnapshotFile {
-            disk,
-            file,
-            name,
-            encoder,
-            pending,
-            written: 0,
-        })
-    }
-
-    /// Returns the number of bytes encoded so far, for rate limiting.
-    pub fn bytes(&self) -> u64 {
-        self.encoder.bytes
-    }
-
-    /// Adds one chunk.
-    pub fn push(&mut self, payload: &[u8]) -> Result<(), Errno> {
-        self.push_parts(&[payload])
-    }
-
-    /// Adds one chunk whose payload is in `parts`.
-    pub fn push_parts(&mut self, parts: &[&[u8]]) -> Result<(), Errno> {
-        let flush_if_full = |pending: &mut Vec<u8>| {
-            if pending.len() < WRITE_BYTES {
-                return Ok(());
-            }
-            Self::flush(&self.disk, &self.file, &mut self.written, pending)
-        };
-        self.encoder
-            .chunk_in_steps(parts, &mut self.pending, flush_if_full)
-    }
-
-    /// Writes and syncs the pending bytes, and reads them back from the device. They do not stay in
-    /// the page cache: a snapshot is as large as the tree and rarely read, and reusing a few pages
-    /// is cheaper than allocating pages for all of it.
-    fn flush(
-        disk: &D,
-        file: &D::File,
-        written: &mut u64,
-        pending: &mut Vec<u8>,
-    ) -> Result<(), Errno> {
-        disk.write_at(file, *written, pending)?;
-        disk.sync(file)?;
-        disk.forget_cache(file)?;
-        let mut read = vec![0; READ_BACK_BYTES.min(pending.len())];
-        for chunk in pending.chunks(READ_BACK_BYTES) {
-            disk.read_back_at(file, *written, &mut read[..chunk.len()])?;
-            if read[..chunk.len()] != *chunk {
-                return Err(Errno::EIO);
-            }
-            *written += chunk.len() as u64;
-        }
-        pending.clear();
-        disk.forget_cache(file)
-    }
-
-    /// Writes the trailer and syncs the directory. The journal must not be notified before this
-    /// succeeds.
-    pub fn finish(mut self) -> Result<SnapshotPointer, Errno> {
-        let pointer = self.encoder.finish(&mut self.pending);
-        Self::flush(&self.disk, &self.file, &mut self.written, &mut self.pending)?;
-        self.disk.sync_names()?;
-        Ok(pointer)
-    }
-
-    /// Removes the partial file.
-    pub fn abandon(self) -> Result<(), Errno> {
-        self.disk.remove(&self.name)?;
-        self.disk.sync_names()
     }
 }
 
@@ -649,22 +568,6 @@ mod tests {
             );
         }
         assert!(read(&disk, &pointer.file_name(), 5, |_| (), |_| ()).is_ok());
-    }
-
-    #[test]
-    fn an_unreadable_chunk_fails_at_once() {
-        let disk = SimDisk::new(1);
-        let mut file = SnapshotFile::create(
-            &disk,
-            5,
-            LogPosition {
-                zxid: Zxid::new(1, 7),
-                chain: 9,
-            },
-        )
-        .unwrap();
-        disk.strike_read((WRITE_BYTES / READ_BACK_BYTES) as u64);
-        assert_eq!(file.push(&vec![3; WRITE_BYTES]), Err(Errno::EIO));
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! The data directory and the log directory: the [`Disk`] implementation for real files.
 //!
-//! Log segments use O_DIRECT where the file system supports it; all other files go through the page
-//! cache. Durability comes from syncing in both cases. A lock file restricts each directory to one
-//! process. Directories have mode 0700 and files 0600, because they hold session passwords and
-//! client data.
+//! Log segments, and snapshots while they are written, use O_DIRECT where the file system supports
+//! it; all other files go through the page cache. Durability comes from syncing in both cases. A lock
+//! file restricts each directory to one process. Directories have mode 0700 and files 0600, because
+//! they hold session passwords and client data.
 //!
 //! Both directories are held open, and every data file is opened, created and removed relative to
 //! them. `watcher` runs the checks of `displacement`, `deletions`, `segments` and `acknowledged`,
@@ -301,8 +301,16 @@ impl Disk for FileDisk {
     }
 
     fn write_at(&self, file: &DataFile, offset: u64, buf: &[u8]) -> Result<(), Errno> {
-        self.write_paced(file, offset, buf)
-            .map_err(|error| self.on_write_error(file.1, errno(error)))
+        let mut result = self.write_paced(file, offset, buf);
+
+        // A file system may reject O_DIRECT only now, and a file size limit may cut a write short of
+        // a block.
+        let is_rejected = |error: &std::io::Error| error.kind() == ErrorKind::InvalidInput;
+        if file.1 == FileRole::Snapshot && result.as_ref().is_err_and(is_rejected) {
+            self.bypass_cache(file, false);
+            result = self.write_paced(file, offset, buf);
+        }
+        result.map_err(|error| self.on_write_error(file.1, errno(error)))
     }
 
     fn write_parts_at(
@@ -338,6 +346,16 @@ impl Disk for FileDisk {
 
     fn start_writeback(&self, file: &DataFile) {
         crate::os::sys::start_writeback(&file.0);
+    }
+
+    fn bypass_cache(&self, file: &DataFile, bypasses: bool) {
+        let flags = if bypasses {
+            OFlags::DIRECT
+        } else {
+            OFlags::empty()
+        };
+        // If the file system refuses, the page cache gives the same result.
+        let _ = rustix::fs::fcntl_setfl(&file.0, flags);
     }
 
     fn forget_cache(&self, file: &DataFile) -> Result<(), Errno> {

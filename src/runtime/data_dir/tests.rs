@@ -26,6 +26,19 @@ fn more_parts_than_one_system_call_takes_are_written_in_order() {
     );
 }
 
+#[test]
+fn a_snapshot_write_that_o_direct_rejects_goes_through_the_page_cache() {
+    let dir = tempfile::tempdir_in("/var/tmp").unwrap();
+    let disk = FileDisk::open(dir.path(), dir.path()).unwrap();
+    let file = disk.create("snapshot.0000000100000001").unwrap();
+    disk.bypass_cache(&file, true);
+
+    disk.write_at(&file, 0, b"no whole block").unwrap();
+    let mut read = [0; 14];
+    disk.read_back_at(&file, 0, &mut read).unwrap();
+    assert_eq!(&read, b"no whole block");
+}
+
 /// Runs a server several times on real files, with separate log and data directories.
 fn run_repeatedly(root: &Path) {
     let data = root.join("data");
