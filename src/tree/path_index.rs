@@ -419,23 +419,23 @@ impl PathIndex {
     pub(super) fn insert(&mut self, heap: &mut Heap, hash: u64, node: HeapHandle) {
         let number = self.number(hash);
         self.version = heap.building();
-        let bucket = heap.bucket_mut(number);
-        let len = bucket.len();
-        if len < SLOTS {
-            bucket.set_slot(len, entry(hash, node));
-            bucket.set_len(len + 1);
-        } else if len == OVERFLOWS {
-            let (_, list) = shape(&bucket);
-            let list = push_overflow(heap, list, entry(hash, node));
-            heap.bucket_mut(number).set_slot(LAST_SLOT, list.bits());
-        } else {
-            self.rewrite(heap, number, |entries| entries.push(entry(hash, node)));
+        if !heap.append_to_bucket(number, entry(hash, node)) {
+            self.insert_into_full(heap, number, entry(hash, node));
         }
 
         self.len += 1;
         if self.is_overloaded() {
             self.split(heap);
         }
+    }
+
+    fn insert_into_full(&mut self, heap: &mut Heap, number: u32, entry: u64) {
+        let (_, list) = shape(&heap.bucket_mut(number));
+        if list.is_none() {
+            return self.rewrite(heap, number, |entries| entries.push(entry));
+        }
+        let list = push_overflow(heap, list, entry);
+        heap.bucket_mut(number).set_slot(LAST_SLOT, list.bits());
     }
 
     /// Replaces a node, which must be present.
@@ -593,6 +593,42 @@ mod tests {
                 sender.send((heap.publish(), index, version)).unwrap();
             }
         });
+    }
+
+    #[test]
+    fn held_versions_see_no_later_insert_whatever_follows_it() {
+        let mut random = falconer_wire::random::SimRng::new(1);
+        let mut heap = Heap::new();
+        let mut index = PathIndex::new(&mut heap);
+        let mut keys = Vec::new();
+        let mut held = Vec::new();
+
+        for key in 1..3000 {
+            index.insert(&mut heap, hash(key), HeapHandle::of(key));
+            keys.push(key);
+            if random.chance(33) {
+                let removed = keys.remove(random.below(keys.len()));
+                index.remove(&mut heap, hash(removed), HeapHandle::of(removed));
+            }
+            if random.chance(12) {
+                held.push((heap.publish(), index, keys.clone()));
+            }
+            if held.len() > 3 {
+                let (reader, then, keys) = held.remove(random.below(held.len()));
+                assert_eq!(all(then, reader.mem()), keys);
+            }
+        }
+    }
+
+    #[test]
+    fn an_insert_into_an_unchanged_bucket_saves_no_copy() {
+        let mut heap = Heap::new();
+        let mut index = PathIndex::new(&mut heap);
+        let old = (heap.publish(), index);
+
+        index.insert(&mut heap, hash(1), HeapHandle::of(1));
+        assert_eq!(heap.garbage_bytes(), 0);
+        assert!(all(old.1, old.0.mem()).is_empty());
     }
 
     #[test]

@@ -468,6 +468,13 @@ impl Heap {
         self.buckets.make_mut(number, self.building, retire)
     }
 
+    /// Returns false if the bucket is full.
+    #[inline(always)]
+    pub(super) fn append_to_bucket(&mut self, number: u32, word: u64) -> bool {
+        let retire = |copy| self.versions.retire(Retired::Bucket(copy));
+        self.buckets.try_append(number, self.building, word, retire)
+    }
+
     /// Returns the number of a record with arbitrary contents. Freed numbers come first.
     pub(super) fn add_record(&mut self) -> u32 {
         let free = self.free_records.pop();

@@ -8,9 +8,14 @@
 //! ```text
 //! row    head: version of the last change << 4 | length   link to the next older copy   slots
 //! link   serial number of the copy << 32 | its place
+//! prefix link   0 << 32 | 1 << 31 | length
 //! ```
 //! A reader may be passing a copy when it is freed. Places of copies therefore never hold anything
 //! else, and the serial number tells the reader to start again.
+//!
+//! Most inserts into a large index append to a row that all held versions read alike. They save no
+//! copy: a *prefix link* tells older versions how many of the row's own slots are theirs. It becomes
+//! a copy if the row changes again while such a version is held.
 
 use super::memory::discard_pages;
 use falconer_wire::prefetch;
@@ -31,6 +36,15 @@ const KEPT_COPIES: usize = if cfg!(test) { 1 } else { 32 } * PAGE_ITEMS;
 const RELEASED_PER_VERSION: usize = 16;
 /// Prefetch distance, in free places, while saving copies.
 const SAVED_AHEAD: usize = 2;
+/// Higher than any place.
+const PREFIX_LINK: u64 = 1 << 31;
+
+/// Returns the length in a prefix link, or `None` for any other link.
+#[inline]
+fn prefix_len(link: u64) -> Option<usize> {
+    let len = link ^ PREFIX_LINK;
+    (len < 1 << LEN_BITS).then_some(len as usize)
+}
 
 type Directory<T> = [OnceLock<Box<[T; PAGE_ITEMS]>>; DIRECTORY_PAGES];
 
@@ -138,6 +152,31 @@ impl<const SLOTS: usize> Row<SLOTS> {
     pub(crate) fn changed_in(&self) -> u64 {
         self.head.load(Acquire) >> LEN_BITS
     }
+
+    /// Sends readers of versions before `building` along the link, which must be in place.
+    #[inline]
+    fn begin_version(&self, building: u64) {
+        let head = building << LEN_BITS | self.len() as u64;
+        self.head.store(head, Release);
+        // Pairs with the fence in `RowTable::read`.
+        fence(Release);
+    }
+
+    /// Returns the row as older versions read it, if it has a prefix link.
+    #[inline(never)]
+    fn prefix(&self) -> Option<Row<SLOTS>> {
+        let link = self.older.load(Acquire);
+        let prefix = Row {
+            head: AtomicU64::new(prefix_len(link)? as u64),
+            older: AtomicU64::default(),
+            slots: std::array::from_fn(|at| AtomicU64::new(self.slot(at))),
+        };
+
+        // The writer replaces the link before it changes one of those slots. The row gets no other
+        // prefix link while the caller's version is held.
+        fence(Acquire);
+        (self.older.load(Acquire) == link).then_some(prefix)
+    }
 }
 
 /// A row of the version being built.
@@ -192,8 +231,12 @@ impl<const SLOTS: usize> RowTable<SLOTS> {
     /// Prefetches the newest copy of a row that has changed since `version`.
     #[inline]
     pub(crate) fn prefetch_copy(&self, row: &Row<SLOTS>, version: u64) {
-        if row.changed_in() > version {
-            let place = row.older.load(Acquire) as u32;
+        if row.changed_in() <= version {
+            return;
+        }
+        let link = row.older.load(Acquire);
+        if prefix_len(link).is_none() {
+            let place = link as u32;
             self.copies.get(place).prefetch();
             prefetch::line(std::ptr::from_ref(self.serials.get(place)).cast());
         }
@@ -219,7 +262,10 @@ impl<const SLOTS: usize> RowTable<SLOTS> {
         }
 
         std::hint::cold_path();
-        read(self.copy_for(row, version))
+        match row.prefix() {
+            Some(prefix) => read(&prefix),
+            None => read(self.copy_for(row, version)),
+        }
     }
 
     /// Returns the copy that `version` retains. It does not change while that version is held.
@@ -317,13 +363,15 @@ impl CopyChains {
         }
     }
 
-    /// Puts a copy of the row at the start of its chain, and returns the copy's place.
+    /// Puts a copy of the row, with this `head` and link, at the start of its chain. Returns the
+    /// copy's place.
     #[inline]
     fn save<const SLOTS: usize>(
         &mut self,
         table: &RowTable<SLOTS>,
         number: u32,
         row: &Row<SLOTS>,
+        (head, older): (u64, u64),
     ) -> u32 {
         let free = self.free_kept.pop().or_else(|| self.free_surplus.pop());
         let place = free.unwrap_or_else(|| self.add_place(table));
@@ -334,14 +382,13 @@ impl CopyChains {
         table.serials.get(place).store(self.last_serial, Release);
 
         let copy = table.copies.get(place);
-        let older = row.older.load(Relaxed);
-        copy.head.store(row.head.load(Relaxed), Release);
+        copy.head.store(head, Release);
         copy.older.store(older, Release);
         for (to, from) in copy.slots.iter().zip(&row.slots) {
             to.store(from.load(Relaxed), Relaxed);
         }
 
-        let created_in = row.changed_in();
+        let created_in = head >> LEN_BITS;
         if self.is_passed(created_in) {
             self.move_link(older, Referrer::Row(number), Referrer::Copy(place));
         }
@@ -376,24 +423,60 @@ impl<const SLOTS: usize> RowWriter<SLOTS> {
         self.len - 1
     }
 
-    /// Lets the version `building` change a row. If that takes a copy, `retire` gets its place.
+    /// Lets the version `building` change a row. `retire` gets the place of each copy that this takes.
     #[inline(always)]
     pub(super) fn make_mut(
         &mut self,
         number: u32,
         building: u64,
-        retire: impl FnOnce(u32),
+        mut retire: impl FnMut(u32),
     ) -> RowMut<'_, SLOTS> {
         let row = self.table.current.get(number);
-        if row.changed_in() != building {
-            retire(self.chains.save(&self.table, number, row));
-
-            let head = building << LEN_BITS | row.len() as u64;
-            row.head.store(head, Release);
-            // Pairs with the fence in `RowTable::read`.
+        if self.chains.is_passed(row.changed_in())
+            && let Some(len) = prefix_len(row.older.load(Relaxed))
+        {
+            std::hint::cold_path();
+            // All versions before the append read this copy.
+            retire(self.chains.save(&self.table, number, row, (len as u64, 0)));
+            // Pairs with the fence in `Row::prefix`.
             fence(Release);
         }
+
+        if row.changed_in() != building {
+            let words = (row.head.load(Relaxed), row.older.load(Relaxed));
+            retire(self.chains.save(&self.table, number, row, words));
+            row.begin_version(building);
+        }
         RowMut(row)
+    }
+
+    /// Appends a word to a row in the version `building`. Returns false if the row is full.
+    #[inline(always)]
+    pub(super) fn try_append(
+        &mut self,
+        number: u32,
+        building: u64,
+        word: u64,
+        retire: impl FnMut(u32),
+    ) -> bool {
+        let row = self.table.current.get(number);
+        let len = row.len();
+        if len >= SLOTS {
+            return false;
+        }
+
+        let row = if row.changed_in() == building {
+            RowMut(row)
+        } else if self.chains.is_passed(row.changed_in()) {
+            self.make_mut(number, building, retire)
+        } else {
+            row.older.store(PREFIX_LINK | len as u64, Release);
+            row.begin_version(building);
+            RowMut(row)
+        };
+        row.set_slot(len, word);
+        row.set_len(len + 1);
+        true
     }
 
     /// Returns the first version that reads the copy.
@@ -515,6 +598,29 @@ mod loom_tests {
                 write(writer, 0, 2, 20);
             },
         );
+    }
+
+    #[test]
+    fn loom_a_reader_sees_neither_an_append_nor_the_change_after_it() {
+        for changed_in in [2, 3] {
+            loom::model(move || {
+                let table = RowTable::<2>::new();
+                table.copies.reserve(0);
+                table.serials.reserve(0);
+                let mut writer = RowWriter::new(table.clone());
+                writer.push(1);
+                writer.try_append(0, 1, 10, |_| ());
+                writer.set_oldest(1);
+
+                let reader = loom::thread::spawn(move || {
+                    table.read(table.current(0), 1, |row| (row.len(), row.slot(0)))
+                });
+                writer.try_append(0, 2, 20, |_| panic!("an append saves no copy"));
+                writer.make_mut(0, changed_in, |_| ()).set_slot(0, 30);
+
+                assert_eq!(reader.join().unwrap(), (1, 10));
+            });
+        }
     }
 
     #[test]
