@@ -29,6 +29,19 @@ pub(crate) enum Removals {
     Applied,
 }
 
+/// Why a pass ends before the last operation.
+enum Interruption {
+    Failed(Code),
+    /// A skipped removal may affect the next operation.
+    Undecided,
+}
+
+impl From<Code> for Interruption {
+    fn from(code: Code) -> Interruption {
+        Interruption::Failed(code)
+    }
+}
+
 impl Preparer {
     /// Validates and applies the operations up to the first that fails. The caller then keeps or
     /// undoes them. Also returns the number of nodes that they have changed.
@@ -49,10 +62,9 @@ impl Preparer {
         let mut changes = Vec::with_capacity(ops.count);
         let mut skipped = SkippedRemovals::default();
 
-        // An error without a code leaves the outcome open.
-        let outcome: Result<(), Option<Code>> = ops.iter().try_for_each(|request| {
+        let outcome = ops.iter().try_for_each(|request| {
             if !skipped.is_empty() && skipped.may_affect(&request, applier.state()) {
-                return Err(None);
+                return Err(Interruption::Undecided);
             }
             if let Request::Extension(ExtensionRequest::RemoveRecursive { .. }) = request {
                 applier.write_totals();
@@ -67,11 +79,11 @@ impl Preparer {
             if bytes > bytes_max {
                 let what = "multi rejected: exceeds the maximum transaction size";
                 self.rejections.warn(requester, what);
-                return Err(Some(Code::BAD_ARGUMENTS));
+                return Err(Interruption::Failed(Code::BAD_ARGUMENTS));
             }
             self.weight_removed += change.weight_removed();
             if self.weight_removed > self.config.rules.removed_weight_max {
-                return Err(Some(Code::NOT_EMPTY));
+                return Err(Interruption::Failed(Code::NOT_EMPTY));
             }
 
             let is_skipped = match &change {
@@ -95,8 +107,9 @@ impl Preparer {
         let code = match outcome {
             Ok(()) => return skipped.is_empty().then_some((Ok(changes), nodes)),
             // A removal may make room under the session's limit on ephemeral nodes.
-            Err(Some(Code::SYSTEM_ERROR)) if !skipped.is_empty() => return None,
-            Err(code) => code?,
+            Err(Interruption::Failed(Code::SYSTEM_ERROR)) if !skipped.is_empty() => return None,
+            Err(Interruption::Failed(code)) => code,
+            Err(Interruption::Undecided) => return None,
         };
         let not_attempted = repeat_n(Code::RUNTIME_INCONSISTENCY, ops.count - changes.len() - 1);
         let codes = repeat_n(Code::OK, changes.len())
