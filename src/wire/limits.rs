@@ -118,6 +118,8 @@ pub const RETRY_MS: u64 = 1;
 /// Bytes of submits waiting for space in a shard's ring above which the shard stops executing
 /// requests.
 pub const SUBMITS_BYTES_MAX: usize = 1 << 20;
+/// A longer request or response reserves memory for each of its copies, and is copied in steps.
+pub const LARGE_REQUEST_BYTES: usize = 4 << 20;
 /// Maximum number of watches per shard.
 pub const WATCHES_PER_SHARD_MAX: usize = 10_000_000;
 /// Maximum number of watches per connection.

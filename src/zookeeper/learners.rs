@@ -565,6 +565,7 @@ impl ZkLearners {
             local,
             ids,
             body,
+            buffer: None,
         })
         .encode(&mut self.submits);
     }

@@ -18,7 +18,7 @@ pub(crate) use spares::SpareBuffers;
 use crate::cost;
 use crate::handoff::committed::{ExecutedBatch, Recipients};
 use crate::prepare::{PlannedChange, PrepareConfig, Preparer, Removals, Requester};
-use falconer_tree::{PathPlan, PathPlans, TreeState, discard_copy};
+use falconer_tree::{PathPlan, PathPlans, TreeState};
 use falconer_wire::batch::Batch;
 use falconer_wire::code::Code;
 use falconer_wire::extension::opcode::REMOVE_RECURSIVE;
@@ -33,7 +33,7 @@ use std::ops::Range;
 const TXN_OVERHEAD_BYTES: usize = 96;
 
 /// A longer request is freed before its data is copied into the tree, so that there are never three
-/// copies: see `shard::limits::large_requests`. It is the last write of its run.
+/// copies: see `shard::limits::large_requests`.
 const KEPT_REQUEST_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) struct Executor {
@@ -112,7 +112,8 @@ impl Executor {
                         header.time_ms,
                         write.owns_nothing,
                     );
-                    let body = &requests.bodies[write.body.clone()];
+                    let bytes = write.buffer.as_deref().unwrap_or(&requests.bodies);
+                    let body = &bytes[write.body.clone()];
                     run.write(header, write, &requester, body, &mut requests.plans)
                 }
                 OrderedItem::Other(header, op) => run.other(header, op),
@@ -127,7 +128,7 @@ impl Executor {
                     break;
                 }
                 Progress::Encoded => {
-                    discard_copy(std::mem::take(&mut requests.bodies));
+                    requests.release_next_body();
                     run.batch.apply_last(run.state, None, recipients);
                 }
                 Progress::Applied => {}

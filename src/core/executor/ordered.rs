@@ -5,9 +5,11 @@
 
 use super::Executor;
 use crate::acl::identities::Identities;
+use crate::handoff::long_record::LongRecord;
 use crate::handoff::message::SessionParams;
 use falconer_tree::{PathPlans, PathUse, TreeView};
 use falconer_wire::code::Code;
+use falconer_wire::limits::SUBMIT_COPIED_BYTES_MAX;
 use falconer_wire::request::scan::NodeWrite;
 use falconer_wire::request::{MultiShape, opcode};
 use falconer_wire::txn::{Op, Origin, Txn};
@@ -47,6 +49,8 @@ impl TxnHeader {
 pub(crate) struct ClientWrite<'a> {
     pub opcode: i32,
     pub body: &'a [u8],
+    /// See [`crate::handoff::message::SubmitRequest::buffer`].
+    pub buffer: Option<&'a LongRecord>,
     pub multi: Option<MultiShape>,
     pub ids: &'a Arc<Identities>,
     /// See [`crate::prepare::Requester::new`].
@@ -92,7 +96,9 @@ pub(super) enum OrderedItem {
 /// A [`ClientWrite`], with indexes in place of references.
 pub(super) struct QueuedWrite {
     pub opcode: i32,
+    /// The range of the body in `buffer`, or else in [`OrderedRequests::bodies`].
     pub body: Range<usize>,
+    pub buffer: Option<LongRecord>,
     pub multi: Option<MultiShape>,
     pub plans: Range<usize>,
     pub identities: u32,
@@ -158,12 +164,12 @@ impl OrderedRequests {
         if !last_ids.is_some_and(|last| Arc::ptr_eq(last, write.ids)) {
             self.identities.push(write.ids.clone());
         }
-        let body_start = self.bodies.len();
-        self.bodies.extend_from_slice(write.body);
+        let (buffer, body_end) = self.keep_body(write);
 
         let queued = QueuedWrite {
             opcode: write.opcode,
-            body: body_start..self.bodies.len(),
+            body: body_end - write.body.len()..body_end,
+            buffer,
             multi: write.multi,
             plans,
             identities: self.identities.len() as u32 - 1,
@@ -175,6 +181,28 @@ impl OrderedRequests {
         // An ACL with the `auth` scheme expands to all of the client's identities.
         let bytes = ITEM_BYTES.max(write.ids.encoded().len()) + write.body.len();
         self.count(header.zxid, bytes)
+    }
+
+    /// Returns the body's own buffer if it is long, and the offset at which it ends.
+    #[inline]
+    fn keep_body(&mut self, write: &ClientWrite<'_>) -> (Option<LongRecord>, usize) {
+        if write.body.len() <= SUBMIT_COPIED_BYTES_MAX {
+            self.bodies.extend_from_slice(write.body);
+            return (None, self.bodies.len());
+        }
+
+        let copy = || LongRecord::new(write.body.to_vec());
+        let buffer = write.buffer.cloned().unwrap_or_else(copy);
+        debug_assert!(buffer.ends_with(write.body));
+        let end = buffer.len();
+        (Some(buffer), end)
+    }
+
+    /// Frees the buffer of the next request, which no longer needs its body.
+    pub(super) fn release_next_body(&mut self) {
+        if let OrderedItem::Write(_, write) = &mut self.items[self.next] {
+            write.buffer = None;
+        }
     }
 
     /// Returns the estimated size of the transaction.

@@ -5,6 +5,7 @@
 //! are plain values. A submit is forwarded to a remote leader in the same encoding, so records from
 //! peers are fully validated. Request bodies keep their original jute bytes.
 
+use super::long_record::LongRecord;
 use crate::acl::identities::Identities;
 use crate::conn_id::ConnId;
 use falconer_wire::code::Code;
@@ -106,6 +107,8 @@ pub struct SubmitRequest<'a> {
     pub ids: Option<&'a [u8]>,
     /// The request record as received, without its header.
     pub body: &'a [u8],
+    /// The buffer that ends with `body`, if the executor may keep it instead of a copy.
+    pub buffer: Option<&'a LongRecord>,
 }
 
 /// Splits off the first submitted record. Returns it without its length prefix, and the remaining
@@ -186,6 +189,7 @@ impl<'a> SubmitRequest<'a> {
             local,
             ids,
             body,
+            buffer: None,
         })
     }
 
@@ -293,6 +297,15 @@ impl<'a> ToSequencer<'a> {
         }
     }
 
+    /// Lets a request keep the buffer that its record was decoded from.
+    #[inline]
+    pub(crate) fn in_buffer(self, buffer: Option<&'a LongRecord>) -> ToSequencer<'a> {
+        match self {
+            ToSequencer::Submit(submit) => ToSequencer::Submit(SubmitRequest { buffer, ..submit }),
+            other => other,
+        }
+    }
+
     /// Decodes a record without its length prefix. Panics if it is malformed, since only the local
     /// encoder produces these.
     #[inline]
@@ -377,6 +390,7 @@ mod tests {
             local: None,
             ids,
             body: b"what is wanted",
+            buffer: None,
         };
         let as_before = SubmitRequest {
             ids: None,
@@ -433,6 +447,7 @@ mod tests {
             }),
             ids: Some(&[0, 0, 0, 0]),
             body: &[1; 20],
+            buffer: None,
         };
         let bytes = record(valid);
         assert_eq!(SubmitRequest::from_peer(&bytes), Some(valid));

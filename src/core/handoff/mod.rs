@@ -4,6 +4,7 @@
 pub mod audience;
 pub mod committed;
 pub mod lease;
+pub mod long_record;
 pub mod message;
 pub(crate) mod outcomes;
 pub mod wake;

@@ -1,6 +1,7 @@
 //! What the host passes to the pipeline in each loop iteration: the time, events of peer links, and
 //! requests.
 
+use crate::handoff::long_record::LongRecord;
 use falconer_zab::peer::PeerFrame;
 
 /// The monotonic and wall clocks, read once per loop iteration.
@@ -59,6 +60,11 @@ pub trait PipelineInputs {
         true
     }
     /// Passes up to `max` records of a shard's ring to `take`, in order, until it returns false.
-    /// That last record is consumed too.
-    fn requests(&mut self, shard: usize, max: usize, take: impl FnMut(&[u8]) -> bool);
+    /// That last record is consumed too. A record that has a buffer of its own comes with it.
+    fn requests(
+        &mut self,
+        shard: usize,
+        max: usize,
+        take: impl FnMut(&[u8], Option<&LongRecord>) -> bool,
+    );
 }

@@ -1,6 +1,7 @@
 //! Queues in memory that stand in for the submit rings of a standalone server.
 
 use super::inputs::{PeerEvent, PipelineInputs};
+use crate::handoff::long_record::LongRecord;
 use crate::handoff::message::next_record;
 
 /// One queue for each shard.
@@ -58,14 +59,19 @@ impl PipelineInputs for &mut [SoloSubmitQueue] {
         unreachable!("no link with server {peer}");
     }
 
-    fn requests(&mut self, shard: usize, max: usize, mut take: impl FnMut(&[u8]) -> bool) {
+    fn requests(
+        &mut self,
+        shard: usize,
+        max: usize,
+        mut take: impl FnMut(&[u8], Option<&LongRecord>) -> bool,
+    ) {
         let SoloSubmitQueue { records, taken } = &mut self[shard];
         for _ in 0..max {
             let Some((record, rest)) = next_record(&records[*taken..]) else {
                 return;
             };
             *taken = records.len() - rest.len();
-            if !take(record) {
+            if !take(record, None) {
                 return;
             }
         }

@@ -498,14 +498,18 @@ impl Sequencer {
         Some(batch)
     }
 
+    /// Returns the size of the next batch for the log, if that is already closed.
+    pub(crate) fn next_frame_bytes(&self) -> Option<usize> {
+        match self.cx.proposals.first_ahead() {
+            Some(batch) => Some(batch.frame().len()),
+            None if self.leader.is_none() => self.cx.zab.next_frame_bytes(),
+            None => Some(self.cx.proposals.first_closed()?.frame().len()),
+        }
+    }
+
     /// Returns the next batch if it is already closed and its frame is at most `bytes` long.
     pub(crate) fn next_batch_within(&mut self, bytes: u64) -> Option<Batch> {
-        let frame_bytes = match self.cx.proposals.first_ahead() {
-            Some(batch) => batch.frame().len(),
-            None if self.leader.is_none() => self.cx.zab.next_frame_bytes()?,
-            None => self.cx.proposals.first_closed()?.frame().len(),
-        };
-        if frame_bytes as u64 <= bytes {
+        if self.next_frame_bytes()? as u64 <= bytes {
             self.next_batch()
         } else {
             None

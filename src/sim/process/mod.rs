@@ -15,6 +15,7 @@ use falconer_core::conn_id::ConnId;
 use falconer_core::feed::FeedHub;
 use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::lease::ServerLease;
+use falconer_core::handoff::long_record::LongRecord;
 use falconer_core::handoff::wake::{CatchUpTimer, CommitReaders};
 use falconer_core::integrity::IntegrityConfig;
 use falconer_core::pipeline::LoadPermit;
@@ -173,12 +174,19 @@ impl PipelineInputs for SimPipelineInputs<'_> {
         self.outs.push(ProcessEffect::Disconnect { peer, why });
     }
 
-    fn requests(&mut self, shard: usize, max: usize, mut take: impl FnMut(&[u8]) -> bool) {
+    fn requests(
+        &mut self,
+        shard: usize,
+        max: usize,
+        mut take: impl FnMut(&[u8], Option<&LongRecord>) -> bool,
+    ) {
         for _ in 0..max {
             let Some(record) = self.requests[shard].pop_front() else {
                 return;
             };
-            if !take(&record) {
+            let buffer = LongRecord::new(record);
+            let is_long = buffer.len() > falconer_wire::limits::SUBMIT_COPIED_BYTES_MAX;
+            if !take(&buffer, is_long.then_some(&buffer)) {
                 return;
             }
         }

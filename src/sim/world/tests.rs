@@ -52,6 +52,7 @@ const RARE: &[&str] = &[
 /// Code paths that need more runs than the test has time for.
 const RAREST: &[&str] = &[
     "log repair abandoned",
+    "log write started as the last one completes",
     "committed batches held during a tree replacement",
     "corrupt files quarantined at startup",
     "corrupt server reloads its files",

@@ -248,6 +248,7 @@ impl TestEnsemble {
             local: None,
             ids: ids.as_deref(),
             body,
+            buffer: None,
         };
         requester.requests += 1;
         member.sequencer.on_shard_message(
@@ -477,6 +478,7 @@ fn a_late_request_does_not_recreate_a_session() {
             local,
             ids: Some(&ids),
             body: &body,
+            buffer: None,
         };
         let TestMember {
             sequencer, state, ..
@@ -589,6 +591,7 @@ fn a_local_session_moves_during_its_upgrade() {
         local: None,
         ids: None,
         body: &terms,
+        buffer: None,
     };
     let create = SubmitRequest {
         opcode: ephemeral.opcode(),

@@ -123,7 +123,11 @@ impl HeapRegion {
             )
         };
         let machine_words = (pages.max(0) as usize).saturating_mul(page_bytes.max(0) as usize) / 8;
-        let words = (machine_words * 2).clamp(1 << 27, 1 << HeapHandle::BITS);
+        // Linux aligns a mapping for huge pages only if its length is a multiple of them. Otherwise
+        // half of each step would get small pages.
+        let words = (machine_words * 2)
+            .next_multiple_of(STEP_CHUNKS * CHUNK_WORDS)
+            .clamp(1 << 27, 1 << HeapHandle::BITS);
         let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
         // SAFETY: creates a new mapping at an address of the kernel's choice. No existing memory is
         // affected.
@@ -300,15 +304,10 @@ pub(super) fn discard_pages<const SLOTS: usize>(rows: &[Row<SLOTS>]) {
     unsafe { discard_range(rows.as_ptr().cast::<u8>().cast_mut(), size_of_val(rows)) };
 }
 
-/// Frees a copy of a request. A very large one returns its pages to the operating system first. The
-/// allocator would do that only later, and no reservation covers them once the next copy exists.
-pub fn discard_copy(mut buffer: Vec<u8>) {
-    // Smaller writes make no reservation.
-    const BYTES_MIN: usize = 4 << 20;
-    if buffer.len() > BYTES_MIN {
-        // SAFETY: this function owns the bytes.
-        unsafe { discard_range(buffer.as_mut_ptr(), buffer.len()) };
-    }
+/// Returns the whole pages of `bytes` to the operating system. They then read as zeros.
+pub fn discard_bytes(bytes: &mut [u8]) {
+    // SAFETY: the bytes are borrowed mutably.
+    unsafe { discard_range(bytes.as_mut_ptr(), bytes.len()) };
 }
 
 /// Returns the whole pages in a range to the operating system.

@@ -35,7 +35,7 @@ mod rows;
 #[cfg(all(test, not(feature = "loom")))]
 mod tests;
 
-pub use memory::{PrefaultTask, discard_copy, set_huge_pages, set_numa_node, set_prefaulter};
+pub use memory::{PrefaultTask, discard_bytes, set_huge_pages, set_numa_node, set_prefaulter};
 
 use super::versions::{VersionRef, VersionTracker};
 use chunks::{ChunkAllocator, SPARE_CHUNKS};

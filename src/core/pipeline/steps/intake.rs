@@ -54,8 +54,8 @@ impl Pipeline {
             sequencer, tree, ..
         } = self;
         let mut count = 0;
-        inputs.requests(shard, most, |record| {
-            let message = ToSequencer::decode(record);
+        inputs.requests(shard, most, |record, buffer| {
+            let message = ToSequencer::decode(record).in_buffer(buffer);
             sequencer.on_shard_message(shard as u16, &message, tree.view(), now.ms, now.wall_ms);
             count += 1;
             sequencer.admits()

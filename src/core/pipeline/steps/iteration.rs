@@ -39,6 +39,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+/// A closed batch of this size was closed because it was full.
+const BACKLOG_BYTES_MIN: usize = falconer_wire::limits::BATCH_BYTES_POOLED / 2;
+
 /// Compaction interval when idle. At this rate a million nodes are freed in about three seconds.
 const IDLE_COMPACTION_MS: u64 = 3;
 
@@ -310,6 +313,13 @@ impl Pipeline {
         self.journal
             .on_written(op, result, now.ms, &mut self.journal_effects);
         self.drain_effects(now);
+
+        // The disk is the limit, and would idle while this thread handles its next input.
+        let waiting_bytes = self.sequencer.next_frame_bytes().unwrap_or(0);
+        if waiting_bytes >= BACKLOG_BYTES_MIN && !self.is_busy() {
+            falconer_wire::mark!("log write started as the last one completes");
+            self.append(now);
+        }
     }
 
     /// Runs one loop iteration: orders the new requests and starts the next log write.

@@ -192,6 +192,7 @@ impl Leader {
         let write = ClientWrite {
             opcode: submit.opcode,
             body: submit.body,
+            buffer: submit.buffer,
             multi,
             ids: ids.expect("checked above"),
             owns_nothing: local.is_some() && !upgrading,

@@ -10,8 +10,6 @@ use std::collections::VecDeque;
 /// A run that has reached this size takes no further request.
 const RUN_BYTES: usize = 48 << 10;
 const SPARE_RUNS_MAX: usize = 8;
-/// A run that a large request has made larger than this gives its memory back.
-const SPARE_RUN_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Default)]
 pub(super) struct OrderedQueue {
@@ -58,8 +56,8 @@ impl OrderedQueue {
     }
 
     pub(super) fn recycle(&mut self, mut run: OrderedRequests) {
-        if self.spares.len() < SPARE_RUNS_MAX && run.bytes() <= SPARE_RUN_BYTES_MAX {
-            // This drops the identities of clients, which may be large.
+        if self.spares.len() < SPARE_RUNS_MAX {
+            // This drops long requests, and the identities of clients, which may be large too.
             run.reset(Zxid::ZERO);
             self.spares.push(run);
         }

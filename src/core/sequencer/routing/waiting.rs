@@ -458,6 +458,7 @@ mod tests {
                 local: None,
                 ids: None,
                 body: &[0, 0, 0, 3],
+                buffer: None,
             };
             submit.record()
         };

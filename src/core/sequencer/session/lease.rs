@@ -319,6 +319,7 @@ mod tests {
             local: None,
             ids: None,
             body: &terms.encode(),
+            buffer: None,
         });
         sequencer.on_shard_message(0, &create, &state, 0, 0);
 

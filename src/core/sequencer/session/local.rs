@@ -249,6 +249,7 @@ impl LocalSessions {
     /// Attaches the local session's details to a request for the leader. With local sessions
     /// disabled the request is unchanged; it may already carry a local session of a ZooKeeper
     /// learner.
+    #[inline]
     pub(crate) fn with_details<'s>(
         &mut self,
         config: &LocalSessionConfig,
@@ -353,6 +354,7 @@ impl LocalSessions {
                 local: None,
                 ids: None,
                 body: &[],
+                buffer: None,
             };
             cx.send_forward(cx.config.boot, 0, &submit.record());
         }

@@ -1,7 +1,7 @@
 //! Passes a shard's writes and responses of many megabytes through the server's `memory_gate`.
 //!
 //! A frame passes in steps while it arrives, a write once for its copies, and a read once for its
-//! response.
+//! response. Smaller requests and responses only need a grant from the `memory_pool`.
 
 use super::client_limit::ClientLimit;
 use super::memory_gate::Admission;
@@ -12,15 +12,12 @@ use crate::shard::connection::conn::{ClientConn, QueuedRequest, SPARE_BYTES_MAX}
 use crate::shard::connection::input::first_frame_bytes;
 use crate::shard::context::ShardContext;
 use falconer_wire::code::Code;
-use falconer_wire::limits::INPUT_SLACK_BYTES;
+use falconer_wire::limits::{INPUT_SLACK_BYTES, LARGE_REQUEST_BYTES};
 use falconer_wire::request::keeper::decode_reads;
 use falconer_wire::request::{Request, opcode};
 use falconer_wire::response;
 use falconer_wire::txn::Origin;
 
-/// Smaller requests and responses only need a grant from the `memory_pool`. A larger write is
-/// also copied into the submit queue in steps.
-pub(crate) const LARGE_BYTES: usize = 4 << 20;
 /// How long a request waits for the allocator to return freed memory.
 const TIMEOUT_MS: u64 = 2000;
 /// How long it waits while old versions of the tree or other connections hold memory.
@@ -163,25 +160,25 @@ impl ShardContext {
         }
 
         let frame_bytes = first_frame_bytes(received);
-        if received_bytes < LARGE_BYTES {
+        if received_bytes < LARGE_REQUEST_BYTES {
             // A frame is admitted whole, and one at a time always is. Otherwise partial frames
             // could fill the memory and wait for each other.
             if self.conns.usage().admitted_frames == 0 || self.has_memory_for_frame(conn) {
                 conn.memory_wait
-                    .admit_frame(frame_bytes.min(LARGE_BYTES), self.now_us);
+                    .admit_frame(frame_bytes.min(LARGE_REQUEST_BYTES), self.now_us);
             } else {
                 self.scheduler.wait(conn, WaitReason::Iteration);
             }
             return;
         }
 
-        let bytes = LARGE_BYTES as u64;
+        let bytes = LARGE_REQUEST_BYTES as u64;
         match self.reserve_memory(conn, bytes) {
             Ok(true) => {
                 // The client decides when the bytes arrive, so they must not hold a reservation.
                 self.budgets.memory().release(bytes, self.now_ms);
                 conn.memory_wait
-                    .extend_frame(frame_bytes.min(received_bytes + LARGE_BYTES));
+                    .extend_frame(frame_bytes.min(received_bytes + LARGE_REQUEST_BYTES));
             }
             Ok(false) => self.close_at_limit(
                 conn,
@@ -195,7 +192,7 @@ impl ShardContext {
     /// Returns the size of the node data in the response to a read, if that is large.
     #[inline]
     pub(crate) fn large_response_bytes(&self, op: i32, body: &[u8]) -> Option<u64> {
-        if self.state.largest_object_bytes() <= LARGE_BYTES {
+        if self.state.largest_object_bytes() <= LARGE_REQUEST_BYTES {
             return None;
         }
         let data_bytes = |op: Request<'_>| match op {
@@ -213,7 +210,7 @@ impl ShardContext {
             }
             _ => 0,
         };
-        (bytes > LARGE_BYTES).then_some(bytes as u64)
+        (bytes > LARGE_REQUEST_BYTES).then_some(bytes as u64)
     }
 
     /// Reserves memory for the connection's next request. Returns false if the request must fail,
@@ -225,7 +222,7 @@ impl ShardContext {
     ) -> Result<bool, WaitReason> {
         let timeout_ms = if !conn.pending.is_empty() {
             u64::MAX
-        } else if self.transient_bytes() >= LARGE_BYTES as u64 {
+        } else if self.transient_bytes() >= LARGE_REQUEST_BYTES as u64 {
             TRANSIENT_TIMEOUT_MS
         } else {
             TIMEOUT_MS

@@ -16,14 +16,13 @@ use crate::shard::changes::watch_delivery::WatchDelivery;
 use crate::shard::connection::conn::{ClientConn, ConnPhase, split_header};
 use crate::shard::context::ShardContext;
 use crate::shard::limits::client_limit::ClientLimit;
-use crate::shard::limits::large_requests::LARGE_BYTES;
 use crate::shard::limits::scheduler::WaitReason;
 use crate::shard::monitoring::audit::DeniedReads;
 use crate::shard::monitoring::metrics::ServedRequest;
 use falconer_wire::code::Code;
 use falconer_wire::extension::opcode::SUBTREE_PAGE;
 use falconer_wire::feed::{self, FeedSelection};
-use falconer_wire::limits::{SMALL_SHARE, TURN_WORK_MAX};
+use falconer_wire::limits::{LARGE_REQUEST_BYTES, SMALL_SHARE, TURN_WORK_MAX};
 use falconer_wire::record::xid as xids;
 use falconer_wire::request::{Request, opcode};
 use falconer_wire::response;
@@ -240,7 +239,7 @@ impl LocalReads<'_> {
         let work = reads.work(reply_bytes);
         conn.of_keeper = reads.of_keeper;
         self.readers.replays.hold_back_zxid(conn, op, body);
-        if reply_bytes > LARGE_BYTES {
+        if reply_bytes > LARGE_REQUEST_BYTES {
             // The backlog is sent in chunks, so TLS makes no second copy of the response.
             conn.output.move_to_backlog();
         }
@@ -303,7 +302,7 @@ impl LocalReads<'_> {
         }
 
         let reply_bytes = out.len() - mark;
-        if reply_bytes > LARGE_BYTES {
+        if reply_bytes > LARGE_REQUEST_BYTES {
             conn.output.move_to_backlog();
         }
         let work = page.unwrap_or(cost::REQUEST);

@@ -4,15 +4,14 @@
 use crate::conn_id::ConnId;
 use crate::handoff::message::{SequencerResponse, SubmitRequest, ToSequencer};
 use crate::shard::connection::conn::{ClientConn, ConnPhase};
-use crate::shard::limits::large_requests::LARGE_BYTES;
-use falconer_wire::limits::{SUBMIT_COPIED_BYTES_MAX, SUBMITS_BYTES_MAX};
+use falconer_wire::limits::{LARGE_REQUEST_BYTES, SUBMIT_COPIED_BYTES_MAX, SUBMITS_BYTES_MAX};
 use falconer_wire::request::opcode;
 use falconer_wire::response;
 use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
 
-/// A write above [`LARGE_BYTES`] is copied into the queue over several loop iterations, this much
+/// A write above [`LARGE_REQUEST_BYTES`] is copied into the queue over several loop iterations, this much
 /// in each.
 const STAGED_STEP_BYTES: usize = 1 << 20;
 
@@ -169,8 +168,9 @@ impl SubmitQueue {
             local: None,
             ids,
             body,
+            buffer: None,
         };
-        if body.len() > LARGE_BYTES && self.has_staged(conn, body) {
+        if body.len() > LARGE_REQUEST_BYTES && self.has_staged(conn, body) {
             return self.push_staged(SubmitRequest {
                 ids: Some(conn.ids.encoded()),
                 ..request
@@ -288,7 +288,9 @@ mod tests {
         let mut queue = SubmitQueue::default();
         let mut writer = conn(0);
         let closed = conn(1);
-        let body: Vec<u8> = (0..LARGE_BYTES + 5).map(|at| (at % 251) as u8).collect();
+        let body: Vec<u8> = (0..LARGE_REQUEST_BYTES + 5)
+            .map(|at| (at % 251) as u8)
+            .collect();
         assert!(queue.stage(&closed, &vec![0; body.len()]) && !queue.stage(&writer, &body));
         queue.unstage(closed.id);
         assert_eq!(

@@ -6,10 +6,9 @@ use crate::handoff::message::ToSequencer;
 use crate::shard::config::ShardConfig;
 use crate::shard::connection::conn::ClientConn;
 use crate::shard::context::ShardContext;
-use crate::shard::limits::large_requests::LARGE_BYTES;
 use crate::shard::limits::scheduler::WaitReason;
 use falconer_wire::jute;
-use falconer_wire::limits::{REMOVE_NODES_MAX, TURN_WORK_MAX, WRITE_WORK_MAX};
+use falconer_wire::limits::{LARGE_REQUEST_BYTES, REMOVE_NODES_MAX, TURN_WORK_MAX, WRITE_WORK_MAX};
 use falconer_wire::request::{Request, opcode};
 
 /// The sequencer is told of a write with this cost under Keeper's rules, which let a short request
@@ -48,7 +47,7 @@ impl WriteAdmission {
         if op == opcode::CLOSE_SESSION && Self::must_delay_close(cx, conn) {
             return Err(WaitReason::Iteration);
         }
-        if body.len() > LARGE_BYTES {
+        if body.len() > LARGE_REQUEST_BYTES {
             if !cx.admit_large_write(conn, xid, op, body)? {
                 return Ok(WriteOutcome::Handled);
             }

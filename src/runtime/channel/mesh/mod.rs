@@ -11,6 +11,7 @@
 //! The rings never grow or block: the producer keeps whatever does not fit.
 
 use crate::channel::atomic::{AtomicU32, AtomicU64, Ordering, Padded, UnsafeCell, fence};
+use falconer_core::handoff::long_record::LongRecord;
 use falconer_wire::limits::SUBMIT_COPIED_BYTES_MAX;
 use falconer_wire::prefetch;
 use std::collections::VecDeque;
@@ -343,8 +344,12 @@ impl ByteConsumer {
     }
 
     /// Passes up to `max` records to `f`, in order, until it returns false (that record counts as
-    /// read). Returns the number read.
-    pub(crate) fn drain(&mut self, max: usize, mut f: impl FnMut(&[u8]) -> bool) -> usize {
+    /// read). A record of the side queue comes with its buffer. Returns the number read.
+    pub(crate) fn drain(
+        &mut self,
+        max: usize,
+        mut f: impl FnMut(&[u8], Option<&LongRecord>) -> bool,
+    ) -> usize {
         let written = self.ring.written.0.load(Ordering::Acquire);
         self.prefetch_records(written);
         let start = self.read;
@@ -372,16 +377,14 @@ impl ByteConsumer {
     }
 
     /// Reads one record, or skips a wrap marker and returns `None`.
-    fn read_one(&mut self, f: &mut impl FnMut(&[u8]) -> bool) -> Option<bool> {
-        let (found, next) = self.entry_at(self.read, &mut *f);
+    fn read_one(&mut self, f: &mut impl FnMut(&[u8], Option<&LongRecord>) -> bool) -> Option<bool> {
+        let (found, next) = self.entry_at(self.read, |record| f(record, None));
         self.read = next;
         match found {
             ByteRingEntry::Wrap => None,
             ByteRingEntry::Large => {
-                let record = self.take_large();
-                let result = f(&record[LEN_BYTES..]);
-                falconer_tree::discard_copy(record);
-                Some(result)
+                let record = LongRecord::new(self.take_large());
+                Some(f(&record[LEN_BYTES..], Some(&record)))
             }
             ByteRingEntry::Record(more) => Some(more),
         }

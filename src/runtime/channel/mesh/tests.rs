@@ -20,7 +20,7 @@ mod plain {
         for i in 0..1000u32 {
             let payload = vec![i as u8; (i % 13) as usize];
             assert_eq!(producer.push_all(&mut record(&payload)), 1);
-            assert_eq!(consumer.drain(10, |bytes| bytes == payload), 1);
+            assert_eq!(consumer.drain(10, |bytes, _| bytes == payload), 1);
         }
         assert!(!consumer.has_pending());
     }
@@ -33,7 +33,7 @@ mod plain {
         assert_eq!(records.len(), 6 * 12);
         assert_eq!(producer.push_all(&mut records), 0);
         let mut seen = Vec::new();
-        while consumer.drain(3, |bytes| {
+        while consumer.drain(3, |bytes, _| {
             seen.push(bytes[0]);
             true
         }) > 0
@@ -49,7 +49,7 @@ mod plain {
         let mut records = [record(b"one"), record(&[7; 5000]), record(b"two")].concat();
         assert_eq!(producer.push_all(&mut records), 3);
         let mut seen = Vec::new();
-        consumer.drain(10, |bytes| {
+        consumer.drain(10, |bytes, _| {
             seen.push(bytes.to_vec());
             true
         });
@@ -66,7 +66,7 @@ mod plain {
         let pushed: usize = buffers.iter_mut().map(|one| producer.push_all(one)).sum();
         assert_eq!(pushed, 8);
 
-        consumer.drain(1, |bytes| {
+        consumer.drain(1, |bytes, _| {
             assert!(bytes == payload && bytes.as_ptr() == first);
             true
         });
@@ -77,8 +77,8 @@ mod plain {
     fn stopping_a_drain_consumes_the_current_record() {
         let (mut producer, mut consumer) = byte_ring(64);
         producer.push_all(&mut [record(b"a"), record(b"b")].concat());
-        assert_eq!(consumer.drain(10, |_| false), 1);
-        assert_eq!(consumer.drain(10, |bytes| bytes == b"b"), 1);
+        assert_eq!(consumer.drain(10, |_, _| false), 1);
+        assert_eq!(consumer.drain(10, |bytes, _| bytes == b"b"), 1);
     }
 
     #[test]
@@ -102,7 +102,7 @@ mod plain {
         });
         let mut expected = 0;
         while expected < COUNT {
-            let drained = consumer.drain(100, |bytes| {
+            let drained = consumer.drain(100, |bytes, _| {
                 assert_eq!(bytes.len(), (expected % 61) as usize + 4);
                 assert_eq!(bytes[..4], expected.to_le_bytes());
                 assert!(bytes[4..].iter().all(|b| *b == expected as u8));
@@ -167,7 +167,7 @@ mod model {
                 producer.push_all(&mut more)
             });
             let mut expected = 1;
-            let mut check = |bytes: &[u8]| {
+            let mut check = |bytes: &[u8], _: Option<&LongRecord>| {
                 assert!(bytes.iter().all(|b| *b == expected));
                 expected += 1;
                 true

@@ -120,6 +120,10 @@ impl LogWriter {
         Ok(newest.expect("a frame follows a header"))
     }
 
+    pub(super) fn is_writing(&self) -> bool {
+        self.pending > 0
+    }
+
     /// Returns the result of the write in flight, if it has completed.
     pub(super) fn next_completion(
         &mut self,

@@ -26,6 +26,7 @@ use crate::ring::{IoEvent, IoRing};
 use cores::ResponseLanes;
 use falconer_admin::PipelineStats;
 use falconer_core::handoff::committed::CommittedBatch;
+use falconer_core::handoff::long_record::LongRecord;
 use falconer_core::handoff::message::FromSequencer;
 use falconer_core::handoff::wake::CatchUpTimer;
 use falconer_core::pipeline::work::TaskResult;
@@ -130,7 +131,12 @@ impl PipelineInputs for PendingInputs<'_> {
         self.submits[shard].has_pending()
     }
 
-    fn requests(&mut self, shard: usize, max: usize, take: impl FnMut(&[u8]) -> bool) {
+    fn requests(
+        &mut self,
+        shard: usize,
+        max: usize,
+        take: impl FnMut(&[u8], Option<&LongRecord>) -> bool,
+    ) {
         self.submits[shard].drain(max, take);
     }
 }
@@ -190,6 +196,11 @@ impl PipelineDriver {
             self.due_ms = 0;
             self.on_written(op, result, now.with_wall_clock());
             self.apply_effects(ring);
+
+            // Otherwise the kernel would get the next write only at the end of the iteration.
+            if self.log_writer.is_writing() {
+                ring.enter(None).expect("cannot submit to the I/O ring");
+            }
         }
         self.publish_to_cores(ring);
     }
