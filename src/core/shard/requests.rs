@@ -154,7 +154,10 @@ impl Shard {
                 self.cx.config.word_argument,
             ) {
                 InputFrame::Whole(frame) => {
-                    if used >= prefetched && used + 4 + frame.len() < bytes.len() {
+                    // A connection that waits for credit submits only a few writes in each turn, and
+                    // would look through the same frames again and again.
+                    if used >= prefetched && used + 4 + frame.len() < bytes.len() && is_read(frame)
+                    {
                         prefetched = used + self.cx.prefetch(&bytes[used..]);
                         self.cx.read_cache.burst_requests =
                             (bytes.len() - used) / (4 + frame.len());
@@ -275,6 +278,11 @@ impl Shard {
         }
         Ok(())
     }
+}
+
+#[inline]
+fn is_read(frame: &[u8]) -> bool {
+    split_header(frame).is_some_and(|(_, op, _)| !is_sequenced(op))
 }
 
 /// Whether `received` starts with the frame of a multi or multiRead.
