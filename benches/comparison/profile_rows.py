@@ -3,25 +3,23 @@
 from interleaved import THIS, Bench, Load, Rounds, Values, cpu_us, kernel_time_us, on_cpus, other_cpus
 from request_rows import ONE_CPU
 
-RATE, LATENCY, CPU = "requests per second", "median latency", "CPU per request"
-WRITERS, CROWD, FEW = "64 blocking writers", "256 blocking writers", "8 blocking clients with 70% reads"
+RATE, MEMORY, CPU = "requests per second", "memory", "CPU per request"
+WRITERS = "64 blocking writers"
 READER, SPARSE = "one blocking reader", "5,000 independent writes per second"
+CREATES, INSERTS = "pipelined creates", "ClickHouse inserts"
 LOADS = {
+    CREATES: Load("create", 50, 100),
+    INSERTS: Load("clickhouse-insert", 15, 64, 180),
     WRITERS: Load("write", 64, 1, keys=1000),
-    CROWD: Load("write", 256, 1, keys=1000),
-    FEW: Load("mixed", 8, 1, keys=1000),
     READER: Load("read", 1, 1, keys=100),
     SPARSE: Load("write", 50, 20, keys=1000, flags=("--rate", 5000)),
 }
 # The profile, the load and the measure.
 CASES = [
+    ("throughput", CREATES, RATE),
+    ("throughput", INSERTS, RATE),
+    ("throughput", INSERTS, MEMORY),
     ("throughput", WRITERS, RATE),
-    ("throughput", WRITERS, CPU),
-    ("throughput", CROWD, RATE),
-    ("throughput", CROWD, CPU),
-    ("throughput", FEW, RATE),
-    ("throughput", SPARSE, CPU),
-    ("throughput", SPARSE, LATENCY),
     ("latency", READER, RATE),
     ("latency", SPARSE, CPU),
 ]
@@ -32,10 +30,11 @@ def run(bench: Bench, profile: str, load: Load) -> Values:
         before_us = kernel_time_us()
         report = bench.apply(server, load)
         kernel_us = kernel_time_us() - before_us
+        resident_bytes = server.resident_bytes()
 
     # The kernel's time includes the warm-up.
     requests = report["ops_per_s"] * (bench.options.warmup + bench.options.seconds)
-    return {RATE: report["ops_per_s"], LATENCY: report["all"]["p50_us"], CPU: cpu_us(report) + kernel_us / requests}
+    return {RATE: report["ops_per_s"], MEMORY: resident_bytes, CPU: cpu_us(report) + kernel_us / requests}
 
 
 def profiles(bench: Bench) -> Rounds:

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 pub(crate) type Settings = BTreeMap<String, toml::Value>;
 
 /// The settings that are searched by default, in this order. None of them affects durability.
-const KNOBS: [&str; 9] = [
+const KNOBS: [&str; 11] = [
     "threads.pipeline=shared,dedicated",
     "tuning.apply=shared,dedicated",
     "threads.pinning=none",
@@ -15,6 +15,8 @@ const KNOBS: [&str; 9] = [
     "tuning.napi_busy_poll_us=50",
     "tuning.commit_window_us=0,100,1000",
     "tuning.wake_window_us=100,500",
+    "tuning.huge_pages=true",
+    "tuning.snapshot_spacing=4",
     "data.snapshot_txns=1333333",
 ];
 

@@ -550,8 +550,8 @@ mod tests {
         let mut rated = Vec::new();
         let measure = |settings: &Settings, _| {
             rated.push(label(settings));
-            let has_both = settings.contains_key("tuning.commit_window_us")
-                && settings.contains_key("tuning.wake_window_us");
+            let has_both = settings.contains_key("tuning.huge_pages")
+                && settings.contains_key("tuning.snapshot_spacing");
             Ok(if has_both { 1300.0 } else { 1000.0 })
         };
         let tuning = Tuning::run(None, &changes(&[], 8), 5, |_| true, measure).unwrap();

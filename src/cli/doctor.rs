@@ -256,15 +256,15 @@ fn check_governor(governor: &str) -> DoctorFinding {
     }
 }
 
-/// The server disables huge pages for itself except while it loads a large snapshot, so `always`
-/// cannot stall it.
+/// By default, the server disables huge pages for itself except while it loads a large snapshot, so
+/// `always` cannot stall it.
 fn check_huge_pages(text: &str) -> DoctorFinding {
     match text.split(['[', ']']).nth(1).unwrap_or(text) {
         "never" => {
             good("huge pages: never; with `madvise`, a snapshot of 256 MiB or more loads faster")
         }
         mode => good(format!(
-            "huge pages: {mode}; the server uses them only to load a large snapshot"
+            "huge pages: {mode}; the server uses them to load a large snapshot, and with tuning.huge_pages"
         )),
     }
 }

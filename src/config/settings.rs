@@ -90,6 +90,14 @@ declare_settings! {
         /// handle their next requests together, in microseconds. Delays reads too. Needs io_uring.
         /// 0: wake for every request.
         wake_window_us: u32 = 0, number(0, 10_000);
+        /// Use transparent huge pages while serving, unless the host has disabled them. Speeds up
+        /// writes to a large tree. Takes more memory, and a write may wait while the kernel
+        /// prepares a page.
+        huge_pages: bool = false, SWITCH;
+        /// Multiplies the amount of log between snapshots, and with it the time of a restart. The
+        /// log stays within an eighth of the file system. `data.snapshot_txns` and
+        /// `data.snapshot_log_kb` still apply.
+        snapshot_spacing: u32 = 1, number(1, 16);
     }
 
     /// Client listeners and connection limits.

@@ -28,6 +28,9 @@ pub struct LogConfig {
     pub snapshot_txns: u64,
     /// Each snapshot is due up to this many percent before the three thresholds above, at random.
     pub early_percent_max: u64,
+    /// Multiplies the thresholds that derive from `snapshot_payload_bytes` and the last snapshot, as
+    /// far as the log may grow.
+    pub spacing: u64,
     /// Number of complete snapshots to keep, at least 1.
     pub snapshots_retained: usize,
     /// Idle time after which a mark is written to record that the last batch is durable.
@@ -48,6 +51,7 @@ impl Default for LogConfig {
             payload_bytes_max: u64::MAX,
             snapshot_txns: 1_000_000,
             early_percent_max: 0,
+            spacing: 1,
             snapshots_retained: 3,
             mark_idle_ms: 5,
             retry_ms: 2_000,

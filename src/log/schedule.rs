@@ -18,7 +18,7 @@ const PADDING_FACTOR: u64 = 8;
 const LARGE_TXN_BYTES: u64 = 4 << 10;
 /// Such a log may grow to this multiple of the last snapshot, as far as [`PADDING_FACTOR`] and the
 /// disk allow.
-const LARGE_TXNS_LOG_FACTOR: u64 = 4;
+const LARGE_TXNS_LOG_FACTOR: u64 = 16;
 /// A snapshot up to this size may be larger than the log that it makes obsolete.
 const SMALL_SNAPSHOT_BYTES: u64 = 8 << 20;
 /// The rest after a large snapshot, as a multiple of its duration. Snapshots then take at most a
@@ -105,11 +105,13 @@ impl SnapshotSchedule {
         let bytes_min = config.snapshot_payload_bytes;
         let is_resting = now_ms < self.rested_at_ms && last_bytes > bytes_min && facts.may_grow;
         let drawn_bytes = last_bytes - self.draw % (last_bytes / 2 + 1);
-        let due_bytes = (bytes_min.max(drawn_bytes)
-            * if is_resting { RESTING_LOG_FACTOR } else { 1 })
-        .min(self.config.payload_bytes_max);
         // The log reaches back to the second newest snapshot.
         let capacity_bytes = u64::from(config.slots_for_fallback) * facts.segment_bytes / 2;
+        let has_room = facts.may_grow && frame_bytes < capacity_bytes;
+        let spacing = if has_room { config.spacing } else { 1 };
+        let threshold_bytes = bytes_min.max(drawn_bytes) * spacing;
+        let rest_factor = if is_resting { RESTING_LOG_FACTOR } else { 1 };
+        let due_bytes = (threshold_bytes * rest_factor).min(config.payload_bytes_max);
         let extended_bytes = (LARGE_TXNS_LOG_FACTOR * last_bytes)
             .min(bytes_min.saturating_mul(PADDING_FACTOR))
             .min(capacity_bytes);
@@ -120,8 +122,7 @@ impl SnapshotSchedule {
         } else {
             due_bytes
         };
-        let has_room = facts.may_grow && frame_bytes < capacity_bytes;
-        let is_bounded = payload_bytes < GROWING_LOG_FACTOR * bytes_min.max(drawn_bytes);
+        let is_bounded = payload_bytes < GROWING_LOG_FACTOR * threshold_bytes;
         let kept_bytes = if has_room && is_bounded {
             RECOVERY_FACTOR * facts.grown_bytes
         } else {
@@ -287,6 +288,37 @@ mod tests {
         assert_eq!(due_mib(&mut schedule, full_disk, 300, 0), steady_mib);
         schedule.config.payload_bytes_max = 100 << 20;
         assert_eq!(due_mib(&mut schedule, grown(1000), 300, 0), 100);
+    }
+
+    #[test]
+    fn spacing_delays_a_snapshot_as_far_as_the_disk_and_an_explicit_limit_allow() {
+        let mut schedule = schedule(1);
+        let steady_mib = due_mib(&mut schedule, LARGE, 300, 0);
+        schedule.config.spacing = 4;
+        assert!(due_mib(&mut schedule, LARGE, 300, 0).abs_diff(4 * steady_mib) < 4);
+
+        let full_disk = SnapshotFacts {
+            may_grow: false,
+            ..LARGE
+        };
+        assert_eq!(due_mib(&mut schedule, full_disk, 300, 0), steady_mib);
+        schedule.config.slots_for_fallback = 200;
+        assert_eq!(due_mib(&mut schedule, LARGE, 300, 0), 200 * 64 / 2);
+        schedule.config.payload_bytes_max = 100 << 20;
+        assert_eq!(due_mib(&mut schedule, LARGE, 300, 0), 100);
+    }
+
+    #[test]
+    fn a_log_of_large_transactions_grows_to_sixteen_snapshots_within_its_bounds() {
+        let mut schedule = schedule(1);
+        let thresholds = [1, 13, 100].map(|snapshot_mib: u64| {
+            let facts = SnapshotFacts {
+                last_bytes: snapshot_mib << 20,
+                ..LARGE
+            };
+            due_mib(&mut schedule, facts, 64 << 10, 0)
+        });
+        assert_eq!(thresholds, [64, 16 * 13, 8 * 64]);
     }
 
     #[test]

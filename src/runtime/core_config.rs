@@ -281,6 +281,7 @@ pub(crate) fn log_config(config: &Settings) -> LogConfig {
             .min(payload_bytes_max),
         payload_bytes_max,
         snapshot_txns: u64::from(config.data.snapshot_txns),
+        spacing: u64::from(config.tuning.snapshot_spacing),
         early_percent_max: EARLY_PERCENT_MAX,
         snapshots_retained: config.data.snapshots_retained as usize,
         slots_for_fallback: (room_bytes / LOG_SPACE_DIVISOR / SEGMENT_BYTES as u64)

@@ -222,15 +222,15 @@ fn a_file_names_the_profile_that_it_overrides() {
     let text = "tuning.profile = \"throughput\"\nclient.backlog = 7\n";
     let config = load_text("f.toml", text).unwrap().config;
     assert_eq!(
-        (config.tuning.wake_window_us, config.client.backlog),
-        (500, 7)
+        (config.tuning.snapshot_spacing, config.client.backlog),
+        (4, 7)
     );
     assert_eq!(
         load_text("again.toml", &config.to_toml()).unwrap().config,
         config
     );
     let from_zoo = zoo("dataDir=/d\nclientPort=1\ntuning.profile=throughput\n");
-    assert_eq!(from_zoo.tuning.wake_window_us, 500);
+    assert_eq!(from_zoo.tuning.snapshot_spacing, 4);
     assert!(load_text("f.toml", "tuning.profile = \"fast\"\n").is_err());
 }
 

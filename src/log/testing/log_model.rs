@@ -45,6 +45,7 @@ pub const CONFIG: LogConfig = LogConfig {
     payload_bytes_max: u64::MAX,
     snapshot_txns: 50,
     early_percent_max: 0,
+    spacing: 1,
     snapshots_retained: 2,
     mark_idle_ms: 5,
     retry_ms: 100,

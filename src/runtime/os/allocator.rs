@@ -8,6 +8,7 @@ use std::ffi::c_long;
 
 /// The unit in which mimalloc manages its arenas.
 const SLICE_KIB: c_long = 64;
+const HUGE_PAGE_KIB: c_long = 2 << 10;
 /// More than any one allocation.
 const TEBIBYTE_KIB: c_long = 1 << 30;
 
@@ -22,6 +23,11 @@ pub(crate) fn configure() {
 
     // A large block that grows would get its own mapping, with the same wait when it is freed.
     mimalloc::option_set(mi_option_remap_threshold, 0);
+}
+
+/// Returns only whole huge pages to the system. Any smaller part would split one for good.
+pub(crate) fn keep_huge_pages_whole() {
+    mimalloc::option_set(mi_option_arena_purge_min_size, HUGE_PAGE_KIB);
 }
 
 /// Returns the memory that all threads have freed to the system.

@@ -8,8 +8,8 @@ use falconer_host::memory::AvailableMemory;
 use falconer_tree::{self as tree, PrefaultTask};
 use procfs::FromRead;
 use procfs::process::StatM;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{LazyLock, OnceLock, mpsc};
 use std::time::Duration;
 use std::{io, thread};
@@ -39,6 +39,8 @@ static SOCKET_THREAD: OnceLock<thread::Thread> = OnceLock::new();
 /// The memory thread's last measurements.
 static CEILING_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
 static LAST_ANONYMOUS_BYTES: AtomicU64 = AtomicU64::new(0);
+
+static KEEPS_HUGE_PAGES: AtomicBool = AtomicBool::new(false);
 
 /// Starts the thread that measures the host and returns free memory to it. Without it a core would
 /// do that work and delay its clients, and an idle server would never release memory.
@@ -92,8 +94,18 @@ pub(crate) fn use_huge_pages() {
     tree::set_huge_pages(sys::allow_huge_pages());
 }
 
+/// Allows transparent huge pages for the rest of the process.
+pub(crate) fn keep_using_huge_pages() {
+    KEEPS_HUGE_PAGES.store(true, Relaxed);
+    allocator::keep_huge_pages_whole();
+    use_huge_pages();
+}
+
 /// Memory that already has huge pages keeps them.
 pub(crate) fn stop_using_huge_pages() {
+    if KEEPS_HUGE_PAGES.load(Relaxed) {
+        return;
+    }
     tree::set_huge_pages(false);
     sys::use_small_pages();
 }

@@ -124,6 +124,9 @@ pub fn serve(mut config: Settings, options: ServeOptions<'_>) -> Result<(), Star
     let events = MainThreadEvents::start()?;
     memory::release_regularly(resources::configured_memory_bytes(&config))?;
     memory::start_prefaulting()?;
+    if config.tuning.huge_pages {
+        memory::keep_using_huge_pages();
+    }
     if placements.shards > SHARDS_MAX {
         return Err(StartError::Shards(placements.shards));
     }

@@ -170,3 +170,8 @@ def test_an_idle_server_is_not_waiting_for_io(make_server):
 
 def test_a_serving_process_has_disabled_huge_pages(server):
     assert "THP_enabled:\t0" in pathlib.Path(f"/proc/{server.pid}/status").read_text()
+
+
+def test_the_throughput_profile_keeps_huge_pages(make_server):
+    server = make_server(BASE, flags=["--profile", "throughput"]).start()
+    assert "THP_enabled:\t1" in pathlib.Path(f"/proc/{server.pid}/status").read_text()

@@ -110,7 +110,7 @@ def test_a_stall_at_the_end_is_in_the_last_row(make_server, tmp_path, loop):
 @pytest.mark.time_limit(180)
 def test_scale_fails_if_a_shipped_profile_does_not_start(tmp_path):
     binary = tmp_path / "falconer"
-    refusal = 'for word; do test -f "$word" && grep -q wake_window_us "$word" && exit 1; done'
+    refusal = 'for word; do test -f "$word" && grep -q huge_pages "$word" && exit 1; done'
     binary.write_text(f'#!/bin/sh\n{refusal}\nexec {servers.BINARY} "$@"\n')
     binary.chmod(0o755)
     text = loadgen("scale", "read", "--rounds", 1, "--falconer", binary, "--dir", tmp_path, *TINY, status=2)
