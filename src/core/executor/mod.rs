@@ -22,6 +22,7 @@ use falconer_tree::{PathPlan, PathPlans, TreeState};
 use falconer_wire::batch::Batch;
 use falconer_wire::code::Code;
 use falconer_wire::extension::opcode::REMOVE_RECURSIVE;
+use falconer_wire::limits::LARGE_REQUEST_BYTES;
 use falconer_wire::request::{MultiOps, Request};
 use falconer_wire::txn::Op;
 use falconer_wire::zxid::Zxid;
@@ -35,6 +36,10 @@ const TXN_OVERHEAD_BYTES: usize = 96;
 /// A longer request is freed before its data is copied into the tree, so that there are never three
 /// copies: see `shard::limits::large_requests`.
 const KEPT_REQUEST_BYTES_MAX: usize = 1 << 20;
+
+/// A very large multi whose operations average this size is applied twice for the same reason. The
+/// first pass only decides, and is undone.
+const LARGE_OP_BYTES: usize = 64 << 10;
 
 pub(crate) struct Executor {
     preparer: Preparer,
@@ -215,22 +220,25 @@ impl Run<'_> {
             all: plans,
             own: write.plans.clone(),
         };
-        let mut progress = Progress::Applied;
-        let changed_nodes = if let Request::Multi(ops) = &request {
+        let (progress, changed_nodes) = if let Request::Multi(ops) = &request {
             self.multi(header, requester, ops, plans)
         } else {
             let mut plan = plans.next(self.state);
             let context = requester.context(self.state);
             let decision = self.preparer.change(&context, &request, &mut plan);
-            match &decision {
+            let progress = match &decision {
                 Ok(change) if body.len() > KEPT_REQUEST_BYTES_MAX => {
                     let op = Op::Change(change.change(plan.path_hash()));
                     self.batch.push(self.state, &header.txn(op));
-                    progress = Progress::Encoded;
+                    Progress::Encoded
                 }
-                _ => self.apply_decision(header, &decision, &mut plan),
-            }
-            decision.map_or(0, |change| change.weight_removed() as u64)
+                _ => {
+                    self.apply_decision(header, &decision, &mut plan);
+                    Progress::Applied
+                }
+            };
+            let weight = decision.map_or(0, |change| change.weight_removed());
+            (progress, weight as u64)
         };
         if write.is_large {
             self.large = Some((header.zxid, changed_nodes));
@@ -257,14 +265,14 @@ impl Run<'_> {
         }
     }
 
-    /// Returns the number of nodes that were changed, even if they were then restored.
+    /// Also returns the number of nodes that were changed, even if they were then restored.
     fn multi(
         &mut self,
         header: &TxnHeader,
         requester: &Requester<'_>,
         ops: &MultiOps<'_>,
         plans: RequestPlans<'_>,
-    ) -> u64 {
+    ) -> (Progress, u64) {
         let mut long_plans = PathPlans::default();
         let mut plans = if ops.count > ordered::PLANNED_OPS_MAX {
             RequestPlans {
@@ -300,13 +308,19 @@ impl Run<'_> {
                 Err(codes) => {
                     multi.undo();
                     self.apply(header, Op::MultiError { codes });
-                    return nodes;
+                    return (Progress::Applied, nodes);
                 }
             };
             let changes = changes.iter().map(|(change, hash)| change.change(*hash));
-            if let Some(before) = multi.keep(&header.txn(Op::Multi(changes.collect()))) {
+            let txn = header.txn(Op::Multi(changes.collect()));
+            if ops.encoded_bytes() > LARGE_REQUEST_BYTES.max(ops.count * LARGE_OP_BYTES) {
+                multi.undo();
+                self.batch.push(self.state, &txn);
+                return (Progress::Encoded, nodes);
+            }
+            if let Some(before) = multi.keep(&txn) {
                 self.batch.end_multi(self.state, before, self.recipients);
-                return nodes;
+                return (Progress::Applied, nodes);
             }
 
             // An `auth` ACL has expanded beyond the estimate.

@@ -194,6 +194,36 @@ fn writes_around_a_very_large_one_keep_their_order() {
 }
 
 #[test]
+fn a_very_large_multi_takes_effect_once_or_not_at_all() {
+    let mut setup = ScenarioSetup::default();
+    setup.shard_config.bounds.frame_bytes_max = 8 << 20;
+    let mut server = SoloServer::with(setup);
+    let client = server.session(0);
+    let [first, second, third] = [1, 2, 3].map(|byte| vec![byte; 3 << 20]);
+    let kept = MultiOps::encode_ops(&[
+        create_as("/a/s-", CreateMode::PersistentSequential),
+        set_to("/a", &first),
+        set_to("/a", &second),
+    ]);
+    let failing = MultiOps::encode_ops(&[set_to("/a", &third), set_to("/missing", &third)]);
+    let multi = |ops| Request::Multi(MultiOps::from_encoded(ops).unwrap());
+    let requests = [create("/a"), multi(&kept), multi(&failing)];
+    let mut responses = pipeline(&mut server, client, &requests).len();
+
+    // A pause follows each large step.
+    for _ in 0..20 {
+        server.wait(100);
+        responses += server.frames(client).len();
+    }
+    assert_eq!(responses, requests.len());
+    let (_, body) = server.call(client, &get("/a", false));
+    assert!(JuteReader::new(&body).buffer() == Ok(Some(&second[..])));
+    assert_eq!(server.err(client, &get("/a/s-0000000000", false)), Code::OK);
+    assert_eq!(server.err(client, &set("/a", 2)), Code::OK);
+    assert_log_yields_tree(&server);
+}
+
+#[test]
 fn a_failed_multi_leaves_the_tree_as_the_log_describes_it() {
     let mut server = SoloServer::new();
     let client = server.session(0);

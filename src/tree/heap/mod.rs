@@ -740,6 +740,19 @@ impl Heap {
         }
     }
 
+    /// Returns the pages of the long objects that [`Heap::resume_frees`] is about to free to the
+    /// operating system. The allocator would do that only later.
+    pub(super) fn discard_postponed_pages(&mut self) {
+        const WORDS_MIN: usize = (64 << 10) / 8;
+        self.forget_revived();
+        for at in 0..self.postponed.len() {
+            let handle = self.postponed[at];
+            if self.is_new(handle) && self.mem().words(handle).len() >= WORDS_MIN {
+                discard_bytes(bytes_mut(self.words_mut(handle)));
+            }
+        }
+    }
+
     /// Each revival cancels one retirement. An object may have been retired again after it.
     #[cold]
     fn forget_revived(&mut self) {

@@ -142,6 +142,8 @@ impl TreeState {
         while let Some(record) = self.undo.records.pop() {
             self.undo(record);
         }
+        // No reservation covers this copy of a very large multi once its transaction is encoded.
+        self.heap.discard_postponed_pages();
         self.keep_changes();
     }
 
