@@ -445,10 +445,6 @@ pub const MUTANTS: &[(&str, &str)] = &[
         "a candidate that has lost answers a late vote as a relay, and is taken for the leader",
     ),
     (
-        "StandaloneLosesResponses",
-        "a standalone server whose epoch renewal times out leaves a pending sync unanswered",
-    ),
-    (
         "LocalIdsIgnoreHalfOfRun",
         "two runs of a server issue the same local session ids if 16 bits of their run ids are equal",
     ),

@@ -58,11 +58,7 @@ impl SequencerContext {
         self.gate.on_leader_lost(now_ms);
         // A standalone server does not track its requests, so it cannot resubmit those that the
         // leader had yet to answer.
-        if self.zab.is_alone()
-            && !self.tracks_requests()
-            && !self.leaving
-            && !mutant!(StandaloneLosesResponses)
-        {
+        if self.zab.is_alone() && !self.tracks_requests() && !self.leaving {
             self.abandon_in_flight();
         }
         if mutant!(ForgetsRequestsUnderWay) {
@@ -172,5 +168,25 @@ impl SequencerContext {
             self.in_flight.undecided.clear();
             self.outbox.send_to_shards(self.gate.announcement());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sequencer::SequencerConfig;
+    use falconer_zab::ZabStartState;
+    use std::sync::Arc;
+
+    /// The simulator does not get here with a pending sync: that needs a renewal for a new data
+    /// format in the very iteration that has ordered the sync.
+    #[test]
+    fn a_standalone_server_that_loses_the_leadership_abandons_its_requests() {
+        let config = SequencerConfig::alone(1, 1);
+        let mut sequencer = Sequencer::new(config, ZabStartState::fresh(7), Arc::default(), 0);
+        let generation = sequencer.cx.gate.generation();
+
+        sequencer.cx.on_leader_lost(true, 0);
+        assert_eq!(sequencer.cx.gate.generation(), generation + 1);
     }
 }
