@@ -90,12 +90,12 @@ declare_settings! {
         /// handle their next requests together, in microseconds. Delays reads too. Needs io_uring.
         /// 0: wake for every request.
         wake_window_us: u32 = 0, number(0, 10_000);
-        /// Use transparent huge pages while serving, unless the host has disabled them. Speeds up
-        /// writes to a large tree. Takes more memory, and a write may wait while the kernel
-        /// prepares a page.
+        /// Use transparent huge pages while serving. Speeds up writes to a large tree. Takes about
+        /// 7 MiB more for each shard, and a write may wait while the kernel prepares a page. Has no
+        /// effect with less memory than 1 GiB plus 64 MiB for each shard.
         huge_pages: bool = false, SWITCH;
-        /// Multiplies the amount of log between snapshots, and with it the time of a restart. The
-        /// log stays within an eighth of the file system. `data.snapshot_txns` and
+        /// Multiplies the amount of log between snapshots, and with it the time of a restart, until
+        /// that log has a sixteenth of the file system. `data.snapshot_txns` and
         /// `data.snapshot_log_kb` still apply.
         snapshot_spacing: u32 = 1, number(1, 16);
     }

@@ -174,7 +174,7 @@ mod tests {
     fn an_unreadable_chunk_fails_at_once() {
         let disk = SimDisk::new(1);
         let mut file = create(&disk);
-        disk.strike_read((WRITE_BYTES / READ_BACK_BYTES) as u64);
+        disk.strike_read((WRITE_BYTES / READ_BACK_BYTES - 1) as u64);
         assert_eq!(file.push(&vec![3; WRITE_BYTES]), Err(Errno::EIO));
     }
 

@@ -178,9 +178,9 @@ fn large_transactions_space_snapshots_further_apart() {
     };
     assert_eq!(
         [
-            log_kib(100, 1000, 99),
-            log_kib(100, 5000, 99),
-            log_kib(10, 5000, 99)
+            log_kib(25, 1000, 99),
+            log_kib(25, 5000, 99),
+            log_kib(5, 5000, 99)
         ],
         [100, 400, 100]
     );

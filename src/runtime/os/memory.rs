@@ -94,8 +94,16 @@ pub(crate) fn use_huge_pages() {
     tree::set_huge_pages(sys::allow_huge_pages());
 }
 
-/// Allows transparent huge pages for the rest of the process.
-pub(crate) fn keep_using_huge_pages() {
+/// Allows transparent huge pages for the rest of the process, if its `memory_bytes` are enough.
+pub(crate) fn keep_using_huge_pages(memory_bytes: u64, shards: usize) {
+    // An idle shard takes about 7 MiB more, and a busy one grows in steps that no limit foresees.
+    const SHARD_BYTES: u64 = 64 << 20;
+    let needed_bytes = EAGER_RELEASE_BYTES_MAX + shards as u64 * SHARD_BYTES;
+    if memory_bytes < needed_bytes {
+        let needed_mib = needed_bytes >> 20;
+        return tracing::info!(needed_mib, "not using huge pages: too little memory");
+    }
+
     KEEPS_HUGE_PAGES.store(true, Relaxed);
     allocator::keep_huge_pages_whole();
     use_huge_pages();

@@ -124,9 +124,6 @@ pub fn serve(mut config: Settings, options: ServeOptions<'_>) -> Result<(), Star
     let events = MainThreadEvents::start()?;
     memory::release_regularly(resources::configured_memory_bytes(&config))?;
     memory::start_prefaulting()?;
-    if config.tuning.huge_pages {
-        memory::keep_using_huge_pages();
-    }
     if placements.shards > SHARDS_MAX {
         return Err(StartError::Shards(placements.shards));
     }
@@ -147,6 +144,9 @@ pub fn serve(mut config: Settings, options: ServeOptions<'_>) -> Result<(), Star
     let listeners = ClientListeners::bind(&config)?;
     let learners = zk_learners::ZkLearnerListeners::bind(&config.learners)?;
     let mut plan = ResourcePlan::divide(SystemLimits::detect(&config), &config, &placements)?;
+    if config.tuning.huge_pages {
+        memory::keep_using_huge_pages(plan.memory_bytes, placements.shards);
+    }
     plan.has_executors = plan.has_executors
         && host == IoBackend::Uring
         && probe::can_start_executors(placements.cores());

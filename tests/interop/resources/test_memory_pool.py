@@ -75,9 +75,9 @@ def create_paths(server):
     return writer
 
 
-def start_ensemble(memory_limit, after_servers, mib):
+def start_ensemble(memory_limit, after_servers, mib, more_settings=None):
     """Returns the leader and the two followers."""
-    ensemble = servers.Ensemble(3, SETTINGS)
+    ensemble = servers.Ensemble(3, SETTINGS | (more_settings or {}))
     after_servers.callback(ensemble.remove)
     for server in ensemble.servers:
         server.prefix = memory_limit(mib)
@@ -419,6 +419,28 @@ def test_the_application_and_the_operator_see_a_rejected_request(memory_limit, m
 
     status = subprocess.run([servers.BINARY, "status", "--server", server.hosts], capture_output=True, text=True, timeout=60)
     assert "rejecting requests for lack of memory" in status.stdout, server.log()
+
+
+@RESOURCES
+def test_a_very_large_multi_on_each_server_kills_none(memory_limit, after_servers):
+    members = start_ensemble(memory_limit, after_servers, 500, {"jute.maxbuffer": 65 << 20})
+
+    def write(server):
+        connection, path = open_session(server), f"/{server.port}"
+        connection.create(path, bytes(60 << 20))
+        connection.multi(*[(wire.SET_DATA, wire.set_data_record(path, bytes(30 << 20)))] * 2)
+        return connection.get_data(path)[1].version
+
+    with ThreadPoolExecutor(3) as pool:
+        assert list(pool.map(write, members)) == [2, 2, 2]
+
+
+@RESOURCES
+def test_the_throughput_profile_survives_little_memory_with_many_shards(memory_limit, make_server):
+    server = make_server(SETTINGS, flags=["--profile", "throughput", "--shards", "16"], prefix=memory_limit(128)).start()
+    for number, connection in enumerate([open_session(server) for _ in range(32)]):
+        connection.create(f"/n{number}", bytes(100_000))
+    assert "not using huge pages" in server.log()
 
 
 def test_a_follower_takes_memory_from_its_clients_for_the_tree(memory_limit, after_servers):
