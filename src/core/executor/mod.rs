@@ -117,8 +117,7 @@ impl Executor {
                         header.time_ms,
                         write.owns_nothing,
                     );
-                    let bytes = write.buffer.as_deref().unwrap_or(&requests.bodies);
-                    let body = &bytes[write.body.clone()];
+                    let body = write.body.bytes(&requests.bodies);
                     run.write(header, write, &requester, body, &mut requests.plans)
                 }
                 OrderedItem::Other(header, op) => run.other(header, op),

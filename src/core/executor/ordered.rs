@@ -96,14 +96,28 @@ pub(super) enum OrderedItem {
 /// A [`ClientWrite`], with indexes in place of references.
 pub(super) struct QueuedWrite {
     pub opcode: i32,
-    /// The range of the body in `buffer`, or else in [`OrderedRequests::bodies`].
-    pub body: Range<usize>,
-    pub buffer: Option<LongRecord>,
+    pub body: QueuedBody,
     pub multi: Option<MultiShape>,
     pub plans: Range<usize>,
     pub identities: u32,
     pub owns_nothing: bool,
     pub is_large: bool,
+}
+
+pub(super) enum QueuedBody {
+    /// In [`OrderedRequests::bodies`].
+    Short(Range<usize>),
+    Long(LongRecord),
+}
+
+impl QueuedBody {
+    #[inline]
+    pub(super) fn bytes<'a>(&'a self, bodies: &'a [u8]) -> &'a [u8] {
+        match self {
+            QueuedBody::Short(range) => &bodies[range.clone()],
+            QueuedBody::Long(record) => record,
+        }
+    }
 }
 
 /// Consecutive requests of one epoch, which are executed in one run.
@@ -164,12 +178,10 @@ impl OrderedRequests {
         if !last_ids.is_some_and(|last| Arc::ptr_eq(last, write.ids)) {
             self.identities.push(write.ids.clone());
         }
-        let (buffer, body_end) = self.keep_body(write);
 
         let queued = QueuedWrite {
             opcode: write.opcode,
-            body: body_end - write.body.len()..body_end,
-            buffer,
+            body: self.keep_body(write),
             multi: write.multi,
             plans,
             identities: self.identities.len() as u32 - 1,
@@ -183,25 +195,20 @@ impl OrderedRequests {
         self.count(header.zxid, bytes)
     }
 
-    /// Returns the body's own buffer if it is long, and the offset at which it ends.
     #[inline]
-    fn keep_body(&mut self, write: &ClientWrite<'_>) -> (Option<LongRecord>, usize) {
-        if write.body.len() <= SUBMIT_COPIED_BYTES_MAX {
-            self.bodies.extend_from_slice(write.body);
-            return (None, self.bodies.len());
+    fn keep_body(&mut self, write: &ClientWrite<'_>) -> QueuedBody {
+        if write.body.len() > SUBMIT_COPIED_BYTES_MAX {
+            return QueuedBody::Long(LongRecord::share_or_copy(write.buffer, write.body));
         }
-
-        let copy = || LongRecord::new(write.body.to_vec());
-        let buffer = write.buffer.cloned().unwrap_or_else(copy);
-        debug_assert!(buffer.ends_with(write.body));
-        let end = buffer.len();
-        (Some(buffer), end)
+        let start = self.bodies.len();
+        self.bodies.extend_from_slice(write.body);
+        QueuedBody::Short(start..self.bodies.len())
     }
 
     /// Frees the buffer of the next request, which no longer needs its body.
     pub(super) fn release_next_body(&mut self) {
         if let OrderedItem::Write(_, write) = &mut self.items[self.next] {
-            write.buffer = None;
+            write.body = QueuedBody::Short(0..0);
         }
     }
 

@@ -107,7 +107,7 @@ pub struct SubmitRequest<'a> {
     pub ids: Option<&'a [u8]>,
     /// The request record as received, without its header.
     pub body: &'a [u8],
-    /// The buffer that ends with `body`, if the executor may keep it instead of a copy.
+    /// The buffer that contains `body`, if the executor may keep it instead of a copy.
     pub buffer: Option<&'a LongRecord>,
 }
 

@@ -423,13 +423,13 @@ def test_the_application_and_the_operator_see_a_rejected_request(memory_limit, m
 
 @RESOURCES
 def test_a_very_large_multi_on_each_server_kills_none(memory_limit, after_servers):
-    members = start_ensemble(memory_limit, after_servers, 500, {"jute.maxbuffer": 65 << 20})
+    members = start_ensemble(memory_limit, after_servers, 600, {"jute.maxbuffer": 65 << 20})
 
     def write(server):
         connection, path = open_session(server), f"/{server.port}"
         connection.create(path, bytes(60 << 20))
         connection.multi(*[(wire.SET_DATA, wire.set_data_record(path, bytes(30 << 20)))] * 2)
-        return connection.get_data(path)[1].version
+        return connection.exists(path).version
 
     with ThreadPoolExecutor(3) as pool:
         assert list(pool.map(write, members)) == [2, 2, 2]

@@ -15,6 +15,7 @@ use super::stopping::ShutdownStage;
 use crate::feed::FeedHub;
 use crate::handoff::committed::Recipients;
 use crate::handoff::lease::ServerLease;
+use crate::handoff::long_record::LongRecord;
 use crate::integrity::IntegrityConfig;
 use crate::pipeline::backup::BackupSource;
 use crate::pipeline::effects::{PipelineEffect, ShardMessage};
@@ -31,7 +32,7 @@ use falconer_log::snapshot::SnapshotPointer;
 use falconer_log::{self as log, DiskRoom, Journal, LogWriteId};
 use falconer_wire::batch::Batch;
 use falconer_wire::deadline::earliest;
-use falconer_wire::limits::RETRY_MS;
+use falconer_wire::limits::{BATCH_BYTES_POOLED, RETRY_MS, SUBMIT_COPIED_BYTES_MAX};
 use falconer_wire::zxid::Zxid;
 use falconer_zab::RoleStatus;
 use falconer_zab::ZabStartState;
@@ -40,7 +41,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A closed batch of this size was closed because it was full.
-const BACKLOG_BYTES_MIN: usize = falconer_wire::limits::BATCH_BYTES_POOLED / 2;
+const BACKLOG_BYTES_MIN: usize = BATCH_BYTES_POOLED / 2;
 
 /// Compaction interval when idle. At this rate a million nodes are freed in about three seconds.
 const IDLE_COMPACTION_MS: u64 = 3;
@@ -413,8 +414,13 @@ impl Pipeline {
                     self.integrity.poll.on_peer_down(peer);
                     self.sequencer.peer_down(peer, now.ms);
                 }
-                PeerEvent::Message { peer, frame } => {
-                    let taken = match PeerMessage::decode(&frame.fields, frame.batch) {
+                PeerEvent::Message { peer, mut frame } => {
+                    // A long forwarded write stays in its frame until it is executed.
+                    let is_long = frame.fields.len() > SUBMIT_COPIED_BYTES_MAX;
+                    let buffer =
+                        is_long.then(|| LongRecord::new(std::mem::take(&mut frame.fields)));
+                    let fields = buffer.as_deref().unwrap_or(&frame.fields);
+                    let taken = match PeerMessage::decode(fields, frame.batch) {
                         Ok(PeerMessage::Digest(message)) => {
                             self.on_digest_message(peer, message, now);
                             Some(())
@@ -422,6 +428,7 @@ impl Pipeline {
                         decoded => self.sequencer.on_frame(
                             peer,
                             decoded,
+                            buffer.as_ref(),
                             self.tree.view(),
                             now.ms,
                             now.wall_ms,

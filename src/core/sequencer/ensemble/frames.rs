@@ -3,6 +3,7 @@
 
 use super::message::SequencerMessage;
 use super::replication::bad_peer;
+use crate::handoff::long_record::LongRecord;
 use crate::integrity::DigestMessage;
 use crate::sequencer::Sequencer;
 use crate::sequencer::context::Now;
@@ -52,11 +53,12 @@ impl Encode for PeerMessage<'_> {
 
 impl Sequencer {
     /// Handles the result of decoding a frame from `peer`. Returns `None` if the connection must be
-    /// closed.
+    /// closed. A long frame comes with its `buffer`.
     pub(crate) fn on_frame(
         &mut self,
         peer: u16,
         decoded: Result<PeerMessage<'_>, PeerDecodeError>,
+        buffer: Option<&LongRecord>,
         state: &TreeView,
         now_ms: u64,
         wall_ms: i64,
@@ -72,7 +74,7 @@ impl Sequencer {
                     ms: now_ms,
                     wall_ms,
                 };
-                self.on_sequencer_message(peer, message, now)
+                self.on_sequencer_message(peer, message, buffer, now)
             }
             Ok(PeerMessage::Digest(_)) => bad_peer(peer, &"a digest needs a pipeline"),
             Err(error) => bad_peer(peer, &error),
@@ -99,6 +101,7 @@ impl Sequencer {
         &mut self,
         peer: u16,
         message: SequencerMessage<'_>,
+        buffer: Option<&LongRecord>,
         now: Now<'_>,
     ) -> Option<()> {
         match message {
@@ -109,7 +112,7 @@ impl Sequencer {
                 submit,
             } => {
                 if self.cx.zab.accept_forward(peer, epoch, now.ms) {
-                    self.on_forward(peer, boot, shard, submit, now)?;
+                    self.on_forward(peer, boot, shard, submit, buffer, now)?;
                 }
                 self.drain_zab_effects(now.ms);
             }
@@ -171,6 +174,7 @@ impl Sequencer {
         self.on_frame(
             peer,
             PeerMessage::decode(fields, batch),
+            None,
             state,
             now_ms,
             wall_ms,

@@ -7,6 +7,7 @@ use crate::sequencer::session::deadlines::SessionHolder;
 
 use crate::sequencer::outbox::ShardResponse;
 
+use crate::handoff::long_record::LongRecord;
 use crate::handoff::message::SubmitRequest;
 use crate::sequencer::routing::waiting::ParkedRequest;
 use crate::sequencer::{Sequencer, SequencerEffect};
@@ -53,11 +54,13 @@ impl Sequencer {
         boot: u32,
         shard: u16,
         record: &[u8],
+        buffer: Option<&LongRecord>,
         now: Now<'_>,
     ) -> Option<()> {
         let Some(submit) = SubmitRequest::from_peer(record) else {
             return bad_peer(peer, &"invalid forwarded request");
         };
+        let submit = SubmitRequest { buffer, ..submit };
         if let Some(leader) = self
             .leader
             .as_deref_mut()
@@ -72,7 +75,8 @@ impl Sequencer {
             };
             leader.order(&mut self.cx, &mut self.local, &origin, &submit, now);
         } else if self.cx.parked.bytes_of(peer) <= self.cx.config.waiting.forwarded_bytes_max {
-            self.park(ParkedRequest::new(peer, boot, shard, record.to_vec()), now);
+            let record = LongRecord::share_or_copy(buffer, record);
+            self.park(ParkedRequest::of_record(peer, boot, shard, record), now);
         } else {
             // A follower limits what it forwards, so the excess comes from several attempts to
             // follow.

@@ -4,6 +4,7 @@
 //! The queues only report their sizes; the sequencer enforces the limits.
 
 use crate::acl::identities::Identities;
+use crate::handoff::long_record::{LongRecord, free_bytes};
 use crate::handoff::message::{SubmitRequest, ToSequencer, op};
 use falconer_tree::id_map::IdMap;
 use falconer_wire::extension::opcode::LEAD;
@@ -31,7 +32,7 @@ pub(crate) struct ParkedRequest {
     pub server: u16,
     pub boot: u32,
     pub shard: u16,
-    record: Vec<u8>,
+    record: LongRecord,
     /// The request is known to be a large transaction.
     pub is_large: bool,
     /// See [`ForwardedRequest::crashes`].
@@ -40,6 +41,15 @@ pub(crate) struct ParkedRequest {
 
 impl ParkedRequest {
     pub(crate) fn new(server: u16, boot: u32, shard: u16, record: Vec<u8>) -> ParkedRequest {
+        ParkedRequest::of_record(server, boot, shard, LongRecord::new(record))
+    }
+
+    pub(crate) fn of_record(
+        server: u16,
+        boot: u32,
+        shard: u16,
+        record: LongRecord,
+    ) -> ParkedRequest {
         ParkedRequest {
             server,
             boot,
@@ -51,7 +61,8 @@ impl ParkedRequest {
     }
 
     pub(crate) fn submit(&self) -> SubmitRequest<'_> {
-        let ToSequencer::Submit(submit) = ToSequencer::decode(&self.record) else {
+        let message = ToSequencer::decode(&self.record).in_buffer(Some(&self.record));
+        let ToSequencer::Submit(submit) = message else {
             unreachable!("only submits are parked")
         };
         submit
@@ -277,8 +288,12 @@ impl ForwardedRequests {
     /// Removes a request. Returns false if it was not outstanding.
     pub(crate) fn done(&mut self, shard: u16, conn: u64, sequence: u32) -> bool {
         let request = self.requests.remove(&(shard, conn, sequence));
-        self.bytes -= request.as_ref().map_or(0, |request| request.record.len());
-        request.is_some()
+        let Some(ForwardedRequest { record, .. }) = request else {
+            return false;
+        };
+        self.bytes -= record.len();
+        free_bytes(record);
+        true
     }
 
     pub(crate) fn clear(&mut self) {
@@ -438,7 +453,7 @@ mod tests {
         parked.forget(2);
         assert_eq!(parked.bytes(), 6);
         assert_eq!(
-            parked.pop().map(|request| request.record),
+            parked.pop().map(|request| request.record.to_vec()),
             Some(b"one".to_vec())
         );
         assert_eq!(parked.bytes(), 3);
@@ -479,7 +494,7 @@ mod tests {
         let again: Vec<Vec<u8>> = undecided
             .take(1, 1)
             .into_iter()
-            .map(|request| request.record)
+            .map(|request| request.record.to_vec())
             .collect();
         let sync = opcode::SYNC;
         // A leadership transfer is never executed twice.
