@@ -216,10 +216,11 @@ fn a_very_large_multi_takes_effect_once_or_not_at_all() {
         responses += server.frames(client).len();
     }
     assert_eq!(responses, requests.len());
-    let (_, body) = server.call(client, &get("/a", false));
-    assert!(JuteReader::new(&body).buffer() == Ok(Some(&second[..])));
     assert_eq!(server.err(client, &get("/a/s-0000000000", false)), Code::OK);
-    assert_eq!(server.err(client, &set("/a", 2)), Code::OK);
+    let (_, body) = server.call(client, &get("/a", false));
+    let mut record = JuteReader::new(&body);
+    assert!(record.buffer() == Ok(Some(&second[..])));
+    assert_eq!(Stat::decode(&mut record).unwrap().version, 2);
     assert_log_yields_tree(&server);
 }
 
