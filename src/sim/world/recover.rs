@@ -38,8 +38,10 @@ impl World {
             promise: self.inspect_stopped(server).promise(),
         });
         self.agree(server, survivor.state());
+        // The new ensemble may use a zxid of the lost history for its membership.
         self.digests.clear();
         self.child_sets.clear();
+        self.quota_usages.clear();
 
         let kept = survivor.state().applied();
         let wall_ms = self.clock(server).wall_ms;
