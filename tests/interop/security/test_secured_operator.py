@@ -129,7 +129,8 @@ def test_one_command_changes_the_log_level_even_without_a_leader(site):
     assert "DEBUG" not in site.servers["zk3"].log()
     assert "https://zk3:8080: the log level is debug" in site.run("ops", "falconer log-level debug", code=75)
     site.wait_until_ready()
-    eventually(lambda: "DEBUG" in site.servers["zk3"].log())
+    site.attempt("ops", "falconer status --ready --server zk3:2281")
+    eventually(lambda: re.search("DEBUG .*four-letter command received", site.servers["zk3"].log()))
 
 
 @pytest.mark.slow
