@@ -84,23 +84,25 @@ fn load_sources(
     options: &LoadOptions,
     is_for_data_only: bool,
 ) -> Result<LoadedSettings, ConfigError> {
-    let mut loaded = load_over_profile(sources, options, is_for_data_only)?;
+    let load_over = |profile: Option<(&'static str, &str)>| {
+        load_over_profile(profile, sources, options, is_for_data_only)
+    };
+    let given = sources.profile.as_deref();
+    let mut loaded = load_over(given.map(|name| ("--profile", name)))?;
     let Some(named) = &mut loaded.config.tuning.profile else {
         return Ok(loaded);
     };
-    if let Some(given) = &sources.profile {
-        named.clone_from(given);
+    if let Some(given) = given {
+        *named = given.into();
         return Ok(loaded);
     }
     // The other sources override the profile that they name, so they are read again.
-    let with_profile = ConfigSources {
-        profile: Some(named.clone()),
-        ..sources.clone()
-    };
-    load_over_profile(&with_profile, options, is_for_data_only)
+    load_over(Some(("tuning.profile", named)))
 }
 
+/// `profile` is the flag or setting that names a profile, and that name.
 fn load_over_profile(
+    profile: Option<(&'static str, &str)>,
     sources: &ConfigSources,
     options: &LoadOptions,
     is_for_data_only: bool,
@@ -123,8 +125,8 @@ fn load_over_profile(
     builder.strict = options.strict;
     builder.has_peers = options.has_peers;
     builder.is_for_data_only = is_for_data_only;
-    if let Some(profile) = &sources.profile {
-        apply_profile(profile, &mut builder)?;
+    if let Some((named_by, name)) = profile {
+        apply_profile(named_by, name, &mut builder)?;
         builder.explicit_keys.clear();
     }
     builder.membership_path = sources
@@ -184,7 +186,11 @@ fn load_over_profile(
     Ok(loaded)
 }
 
-fn apply_profile(name: &str, builder: &mut ConfigBuilder) -> Result<(), ConfigError> {
+fn apply_profile(
+    named_by: &'static str,
+    name: &str,
+    builder: &mut ConfigBuilder,
+) -> Result<(), ConfigError> {
     if let Some((_, text)) = PROFILES.iter().find(|(known, _)| *known == name) {
         return toml_file::apply(text, Path::new(&format!("profile {name}")), builder);
     }
@@ -192,6 +198,7 @@ fn apply_profile(name: &str, builder: &mut ConfigBuilder) -> Result<(), ConfigEr
     if !path.is_file() {
         let known = PROFILES.map(|(known, _)| known).join(", ");
         return Err(ConfigError::NoProfile {
+            named_by,
             name: name.into(),
             known,
         });

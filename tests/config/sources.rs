@@ -231,7 +231,8 @@ fn a_file_names_the_profile_that_it_overrides() {
     );
     let from_zoo = zoo("dataDir=/d\nclientPort=1\ntuning.profile=throughput\n");
     assert_eq!(from_zoo.tuning.snapshot_spacing, 4);
-    assert!(load_text("f.toml", "tuning.profile = \"fast\"\n").is_err());
+    let unknown = load_text("f.toml", "tuning.profile = \"fast\"\n").unwrap_err();
+    assert!(unknown.to_string().starts_with("tuning.profile: \"fast\""));
 }
 
 #[test]

@@ -58,8 +58,12 @@ pub enum ConfigError {
     Relation(String),
     #[error("{place}: {what}")]
     Refused { place: ConfigLocation, what: String },
-    #[error("--profile: {name:?} is neither a profile ({known}) nor a file")]
-    NoProfile { name: String, known: String },
+    #[error("{named_by}: {name:?} is neither a profile ({known}) nor a file")]
+    NoProfile {
+        named_by: &'static str,
+        name: String,
+        known: String,
+    },
 }
 
 fn access_remedy(error: &std::io::Error) -> &'static str {
