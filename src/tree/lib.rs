@@ -71,7 +71,9 @@ pub use acl::{AclId, PERMS_ALL};
 pub use change::{AclEntries, NewNode, TreeChange};
 pub use change::{ApplyOptions, ApplyOutput, ChangeKind, ChangedPath, NodeChange, OpResult};
 pub use flip::BitFlip;
-pub use heap::{PrefaultTask, discard_bytes, set_huge_pages, set_numa_node, set_prefaulter};
+pub use heap::{
+    DISCARDED_BYTES_MIN, PrefaultTask, discard_bytes, set_huge_pages, set_numa_node, set_prefaulter,
+};
 pub use hints::NodeHints;
 pub use multi::MultiApplier;
 pub use path_index::TOGETHER as PREFETCHED_TOGETHER;

@@ -18,7 +18,7 @@ pub(crate) use spares::SpareBuffers;
 use crate::cost;
 use crate::handoff::committed::{ExecutedBatch, Recipients};
 use crate::prepare::{PlannedChange, PrepareConfig, Preparer, Removals, Requester};
-use falconer_tree::{PathPlan, PathPlans, TreeState};
+use falconer_tree::{DISCARDED_BYTES_MIN, PathPlan, PathPlans, TreeState};
 use falconer_wire::batch::Batch;
 use falconer_wire::code::Code;
 use falconer_wire::extension::opcode::REMOVE_RECURSIVE;
@@ -36,10 +36,6 @@ const TXN_OVERHEAD_BYTES: usize = 96;
 /// A longer request is freed before its data is copied into the tree, so that there are never three
 /// copies: see `shard::limits::large_requests`.
 const KEPT_REQUEST_BYTES_MAX: usize = 1 << 20;
-
-/// A very large multi whose operations average this size is applied twice for the same reason. The
-/// first pass only decides, and is undone.
-const LARGE_OP_BYTES: usize = 64 << 10;
 
 pub(crate) struct Executor {
     preparer: Preparer,
@@ -312,7 +308,9 @@ impl Run<'_> {
             };
             let changes = changes.iter().map(|(change, hash)| change.change(*hash));
             let txn = header.txn(Op::Multi(changes.collect()));
-            if ops.encoded_bytes() > LARGE_REQUEST_BYTES.max(ops.count * LARGE_OP_BYTES) {
+            // A very large multi of large values must not have three copies either. This pass has
+            // only decided, and the next one applies it from the batch.
+            if ops.encoded_bytes() > LARGE_REQUEST_BYTES.max(ops.count * DISCARDED_BYTES_MIN) {
                 multi.undo();
                 self.batch.push(self.state, &txn);
                 return (Progress::Encoded, nodes);

@@ -76,6 +76,8 @@ const STEP_CHUNKS: usize = 64;
 const FREED_PER_VERSION: usize = 1024;
 /// Amount of garbage that may stay unfreed while there are no writes.
 const GARBAGE_WORDS: usize = 8 * CHUNK_WORDS;
+/// Undoing a multi returns the pages of the values of this size to the operating system at once.
+pub const DISCARDED_BYTES_MIN: usize = 64 << 10;
 /// Words per cache line.
 const LINE_WORDS: usize = 8;
 /// Longer objects are left to the hardware prefetcher.
@@ -743,11 +745,10 @@ impl Heap {
     /// Returns the pages of the long objects that [`Heap::resume_frees`] is about to free to the
     /// operating system. The allocator would do that only later.
     pub(super) fn discard_postponed_pages(&mut self) {
-        const WORDS_MIN: usize = (64 << 10) / 8;
         self.forget_revived();
         for at in 0..self.postponed.len() {
             let handle = self.postponed[at];
-            if self.is_new(handle) && self.mem().words(handle).len() >= WORDS_MIN {
+            if self.is_new(handle) && 8 * self.mem().words(handle).len() >= DISCARDED_BYTES_MIN {
                 discard_bytes(bytes_mut(self.words_mut(handle)));
             }
         }

@@ -40,7 +40,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// A closed batch of this size was closed because it was full.
+/// A batch of this size that already waits for the log shows that writes outpace the disk.
 const BACKLOG_BYTES_MIN: usize = BATCH_BYTES_POOLED / 2;
 
 /// Compaction interval when idle. At this rate a million nodes are freed in about three seconds.
