@@ -6,6 +6,7 @@
 use super::heap::HeapHandle;
 use super::path_index::{NODE_LINES, TOGETHER};
 use super::{PathPlan, PathUse, TreeState, TreeView, path};
+use falconer_wire::prefetch;
 use falconer_wire::txn::ArchivedChange;
 use smallvec::SmallVec;
 use std::ops::Range;
@@ -105,6 +106,11 @@ impl PathPlans {
     pub fn get(&mut self, state: &TreeState, index: usize) -> PathPlan {
         while index >= self.prefetched {
             self.prefetch_group(state);
+        }
+
+        // Another core may have written the plans of the next group.
+        if let Some(upcoming) = self.plans.get(index + GROUP_CHANGES) {
+            prefetch::value(upcoming);
         }
         self.plans[index]
     }

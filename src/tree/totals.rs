@@ -174,7 +174,7 @@ impl TreeView {
 impl TreeState {
     /// Adds `totals` to those of all ancestors of a node whose path has `levels`. `parent` is the
     /// number of the nearest.
-    #[inline]
+    #[inline(always)]
     pub(super) fn add_to_totals(&mut self, parent: u32, totals: SubtreeTotals, levels: usize) {
         let writer = &mut self.totals_writer;
         let deferred = &mut self.view.totals;

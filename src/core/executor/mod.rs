@@ -105,6 +105,7 @@ impl Executor {
             large: None,
         };
         while let Some(item) = requests.items.get(requests.next) {
+            requests.prefetch_upcoming();
             let progress = match item {
                 OrderedItem::Write(header, write) => {
                     let requester = Requester::new(

@@ -10,6 +10,7 @@ use crate::handoff::message::SessionParams;
 use falconer_tree::{PathPlans, PathUse, TreeView};
 use falconer_wire::code::Code;
 use falconer_wire::limits::SUBMIT_COPIED_BYTES_MAX;
+use falconer_wire::prefetch;
 use falconer_wire::request::scan::NodeWrite;
 use falconer_wire::request::{MultiShape, opcode};
 use falconer_wire::txn::{Op, Origin, Txn};
@@ -22,6 +23,10 @@ pub(super) const PLANNED_OPS_MAX: usize = 256;
 
 /// A request that is smaller than this counts as this much.
 const ITEM_BYTES: usize = 96;
+
+/// Prefetch distance in requests, and how much of each is prefetched. The hardware loads the rest.
+const PREFETCHED_AHEAD: usize = 2;
+const PREFETCHED_BYTES_MAX: usize = 1024;
 
 /// All fields of a transaction but its operation.
 #[derive(Clone, Copy)]
@@ -203,6 +208,19 @@ impl OrderedRequests {
         let start = self.bodies.len();
         self.bodies.extend_from_slice(write.body);
         QueuedBody::Short(start..self.bodies.len())
+    }
+
+    /// Starts loading the requests after the next one, which the sequencer's core has written.
+    #[inline]
+    pub(super) fn prefetch_upcoming(&self) {
+        // A body is found through its item, so the items are further ahead.
+        if let Some(item) = self.items.get(self.next + 2 * PREFETCHED_AHEAD) {
+            prefetch::value(item);
+        }
+        if let Some(OrderedItem::Write(_, write)) = self.items.get(self.next + PREFETCHED_AHEAD) {
+            let body = write.body.bytes(&self.bodies);
+            prefetch::value(&body[..body.len().min(PREFETCHED_BYTES_MAX)]);
+        }
     }
 
     /// Frees the buffer of the next request, which no longer needs its body.

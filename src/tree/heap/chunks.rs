@@ -156,11 +156,8 @@ impl ChunkAllocator {
                     );
                     chunk.used += 1;
                     if chunk.free != NO_SLOT {
-                        let next = HeapHandle((start + chunk.free as usize) as u64);
-                        prefetch::lines_for_write(
-                            self.at(next).cast(),
-                            (stride / LINE_WORDS + 2).min(6),
-                        );
+                        let next = start + chunk.free as usize;
+                        self.prefetch_slot(next, stride);
                     }
                     return handle;
                 }
@@ -168,6 +165,8 @@ impl ChunkAllocator {
                     let handle = HeapHandle((start + chunk.fresh as usize) as u64);
                     chunk.fresh += stride as u16;
                     chunk.used += 1;
+                    // Another core may have populated these pages.
+                    self.prefetch_slot(handle.0 as usize + stride, stride);
                     return handle;
                 }
                 chunk.listed = false;
@@ -175,6 +174,14 @@ impl ChunkAllocator {
             // The chunk is full, closed, or was reassigned to another size class.
             self.available[list].pop();
         }
+    }
+
+    /// Prepares the slot at this word offset for the next object of its size.
+    #[inline]
+    fn prefetch_slot(&self, offset: usize, stride: usize) {
+        const LINES_MAX: usize = 6;
+        let lines = (stride / LINE_WORDS + 2).min(LINES_MAX);
+        prefetch::lines_for_write(self.region.base.wrapping_add(offset).cast(), lines);
     }
 
     #[cold]
