@@ -117,7 +117,8 @@ impl SnapshotSchedule {
             .min(capacity_bytes);
         let has_large_txns = payload_bytes / txns.max(1) >= LARGE_TXN_BYTES;
         let is_small = last_bytes <= bytes_min.min(SMALL_SNAPSHOT_BYTES.max(payload_bytes));
-        let due_payload_bytes = if has_large_txns {
+        // On a nearly full disk, a longer log would take the room of the retained snapshots.
+        let due_payload_bytes = if has_large_txns && facts.may_grow {
             due_bytes.max(extended_bytes)
         } else {
             due_bytes
@@ -319,6 +320,13 @@ mod tests {
             due_mib(&mut schedule, facts, 64 << 10, 0)
         });
         assert_eq!(thresholds, [64, 16 * 13, 8 * 64]);
+
+        let full_disk = SnapshotFacts {
+            last_bytes: 13 << 20,
+            may_grow: false,
+            ..LARGE
+        };
+        assert_eq!(due_mib(&mut schedule, full_disk, 64 << 10, 0), 64);
     }
 
     #[test]
