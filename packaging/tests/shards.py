@@ -24,6 +24,9 @@ WORKLOADS = {
     "multis": "multi --connections 64 --keys 640 --size 100",
     "watches": "watches --connections 64 --keys 256 --size 100",
 }
+# Here a commit wakes nearly every shard, so the size of the batches decides the rate. The fair scheduler sustains batches of 6 writes as
+# well as of 32, and changes between them by chance. The other workloads keep it, because a fixed order drains the queue for write credit.
+IN_TURN = {"watches"}
 
 # More than the load generator needs to create its nodes.
 WARM_UP_WRITES = 2000
@@ -38,6 +41,9 @@ RECOVERY_S = 2
 RECOVERED_MIN = 0.9
 # Clients that wait for their responses keep one CPU busy, unless work waits for a timer.
 IDLE_MAX = 0.1
+
+# Real-time priorities.
+SERVER_PRIORITY, LOAD_PRIORITY, OWN_PRIORITY = 1, 2, 3
 
 PORT = 2181
 DATA = Path("/mnt")
@@ -92,9 +98,15 @@ class Server:
         self.observer.create("/burst")
 
         pid = shell("systemctl show --value -p MainPID falconer").strip()
-        tasks = Path(f"/proc/{pid}/task").iterdir()
-        self.serial_tasks = [task for task in tasks if (task / "comm").read_text().strip() in ("pipeline", "apply")]
+        names = {task: (task / "comm").read_text().strip() for task in Path(f"/proc/{pid}/task").iterdir()}
+        self.serial_tasks = [task for task, name in names.items() if name in ("pipeline", "apply")]
         assert len(self.serial_tasks) == 2, self.serial_tasks
+        self.shard_tasks = [task for task, name in names.items() if name.startswith("shard-")]
+
+    def run_threads_in_turn(self) -> None:
+        """Lets each thread of the server run until it sleeps, in the order of the wake-ups."""
+        for task in self.shard_tasks + self.serial_tasks:
+            os.sched_setscheduler(int(task.name), os.SCHED_FIFO, os.sched_param(SERVER_PRIORITY))
 
     def writes(self) -> int:
         """Returns the last zxid, which each write raises by one."""
@@ -177,10 +189,13 @@ def serving(shards: int) -> Iterator[Server]:
 
 @contextlib.contextmanager
 def loaded(server: Server, workload: str) -> Iterator[None]:
+    if workload in IN_TURN:
+        server.run_threads_in_turn()
+
     warm_at = server.writes() + WARM_UP_WRITES
     command = ["falconer-loadgen", *WORKLOADS[workload].split(), "--outstanding", "1", "--warmup", "0", "--duration", "5m", "--quiet"]
     # Like clients on other machines, it never waits for the server's CPU. Otherwise the server would get one request at a time.
-    with subprocess.Popen(["chrt", "--fifo", "1", *command]) as load:
+    with subprocess.Popen(["chrt", "--fifo", str(LOAD_PRIORITY), *command]) as load:
         try:
             wire.eventually(lambda: server.writes() >= warm_at)
             yield
@@ -222,7 +237,7 @@ def compare(workload: str) -> list[str]:
 def main() -> None:
     image, *workloads = sys.argv[1:]
     # This process must not wait for the CPU behind the load. Its children get the ordinary policy.
-    os.sched_setscheduler(0, os.SCHED_FIFO | os.SCHED_RESET_ON_FORK, os.sched_param(2))
+    os.sched_setscheduler(0, os.SCHED_FIFO | os.SCHED_RESET_ON_FORK, os.sched_param(OWN_PRIORITY))
     mount_ram_disk(Path(image))
 
     print("workload shards writes/s of two after bursts after stalls idle switches/write serial us/write")
