@@ -25,7 +25,7 @@ WORKLOADS = {
     "watches": "watches --connections 64 --keys 256 --size 100",
 }
 # Here a commit wakes nearly every shard, so the size of the batches decides the rate. The fair scheduler sustains batches of 6 writes as
-# well as of 32, and changes between them by chance. The other workloads keep it, because a fixed order hides a wait for write credit.
+# well as of 32, and changes between them by chance.
 IN_TURN = {"watches"}
 
 # More than the load generator needs to create its nodes.
