@@ -62,9 +62,10 @@ const DOES_IO: &[&str] = &[
 ];
 
 const UNSAFE_ALLOWED: &[&str] = &[
-    "src/tree/heap/mod.rs",
     "src/tree/heap/chunks.rs",
     "src/tree/heap/memory.rs",
+    "src/tree/heap/reader.rs",
+    "src/tree/heap/writer.rs",
     "src/tree/lib.rs",
     "src/tree/view.rs",
     "src/wire/aligned.rs",
