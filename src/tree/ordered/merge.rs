@@ -4,8 +4,9 @@
 //! buffer: it appends the key of the old block, and the level below completes that entry and adds
 //! one for each further block.
 
-use super::{
-    BLOCK_LINES, BTreeBlock, HeapBTree, SPLIT_ENTRIES_MIN, SearchKey, block_bytes_max, entry_bytes,
+use super::HeapBTree;
+use super::block::{
+    BLOCK_LINES, BTreeBlock, SPLIT_ENTRIES_MIN, SearchKey, block_bytes_max, entry_bytes,
     entry_starts, make, put, store_if_long,
 };
 use crate::heap::{Heap, HeapHandle};

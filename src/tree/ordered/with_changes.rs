@@ -1,7 +1,8 @@
 //! Reads a set as it will be once some changes are [merged](super::merge) into it. The changes are
 //! of distinct keys, and in ascending order.
 
-use super::{BLOCK_LINES, BTreeBlock, BTreeEntry, BTreeIter, HeapBTree, SetChange};
+use super::block::{BLOCK_LINES, BTreeBlock, BTreeEntry};
+use super::{BTreeIter, HeapBTree, SetChange};
 use crate::heap::{HeapHandle, HeapRef};
 use falconer_wire::jute;
 use std::cmp::Ordering::{Equal, Greater, Less};
