@@ -44,6 +44,24 @@ pub(super) struct SnapshotFacts {
     pub may_grow: bool,
 }
 
+/// How far the log may grow beyond its threshold.
+struct LogExtension {
+    /// Multiplies the threshold.
+    factor: u64,
+    /// The payload up to which a log of large transactions grows.
+    payload_bytes_min: u64,
+    /// The part of the log that does not count, because the tree has grown with it.
+    exempt_bytes: u64,
+}
+
+impl LogExtension {
+    const NONE: LogExtension = LogExtension {
+        factor: 1,
+        payload_bytes_min: 0,
+        exempt_bytes: 0,
+    };
+}
+
 pub(super) struct SnapshotSchedule {
     limits: LogConfig,
     /// `limits`, with the thresholds that were drawn for the next snapshot.
@@ -103,36 +121,52 @@ impl SnapshotSchedule {
         let config = &self.config;
         let last_bytes = facts.last_bytes;
         let bytes_min = config.snapshot_payload_bytes;
-        let is_resting = now_ms < self.rested_at_ms && last_bytes > bytes_min && facts.may_grow;
+
         let drawn_bytes = last_bytes - self.draw % (last_bytes / 2 + 1);
-        // The log reaches back to the second newest snapshot.
-        let capacity_bytes = u64::from(config.slots_for_fallback) * facts.segment_bytes / 2;
-        let has_room = facts.may_grow && frame_bytes < capacity_bytes;
-        let spacing = if has_room { config.spacing } else { 1 };
-        let threshold_bytes = bytes_min.max(drawn_bytes) * spacing;
-        let rest_factor = if is_resting { RESTING_LOG_FACTOR } else { 1 };
-        let due_bytes = (threshold_bytes * rest_factor).min(config.payload_bytes_max);
-        let extended_bytes = (LARGE_TXNS_LOG_FACTOR * last_bytes)
-            .min(bytes_min.saturating_mul(PADDING_FACTOR))
-            .min(capacity_bytes);
-        let has_large_txns = payload_bytes / txns.max(1) >= LARGE_TXN_BYTES;
-        let is_small = last_bytes <= bytes_min.min(SMALL_SNAPSHOT_BYTES.max(payload_bytes));
+        let threshold_bytes = bytes_min.max(drawn_bytes);
         // On a nearly full disk, a longer log would take the room of the retained snapshots.
-        let due_payload_bytes = if has_large_txns && facts.may_grow {
-            due_bytes.max(extended_bytes)
+        let extension = if facts.may_grow {
+            self.extension(facts, threshold_bytes, now_ms)
         } else {
-            due_bytes
+            LogExtension::NONE
         };
-        let is_bounded = payload_bytes < GROWING_LOG_FACTOR * threshold_bytes;
-        let kept_bytes = if has_room && is_bounded {
-            RECOVERY_FACTOR * facts.grown_bytes
-        } else {
-            0
-        };
+
+        let due_bytes = (threshold_bytes * extension.factor).min(config.payload_bytes_max);
+        let due_payload_bytes = due_bytes.max(extension.payload_bytes_min);
+        let is_small = last_bytes <= bytes_min.min(SMALL_SNAPSHOT_BYTES.max(payload_bytes));
         payload_bytes >= config.payload_bytes_max
-            || payload_bytes.saturating_sub(kept_bytes) >= due_payload_bytes
-            || frame_bytes.saturating_sub(kept_bytes) / PADDING_FACTOR >= due_bytes
+            || payload_bytes.saturating_sub(extension.exempt_bytes) >= due_payload_bytes
+            || frame_bytes.saturating_sub(extension.exempt_bytes) / PADDING_FACTOR >= due_bytes
             || (is_small && txns >= config.snapshot_txns)
+    }
+
+    fn extension(&self, facts: SnapshotFacts, threshold_bytes: u64, now_ms: u64) -> LogExtension {
+        let since = &self.since;
+        let bytes_min = self.config.snapshot_payload_bytes;
+
+        // The log reaches back to the second newest snapshot.
+        let capacity_bytes = u64::from(self.config.slots_for_fallback) * facts.segment_bytes / 2;
+        let has_room = since.frame_bytes < capacity_bytes;
+        let spacing = if has_room { self.config.spacing } else { 1 };
+        let is_resting = now_ms < self.rested_at_ms && facts.last_bytes > bytes_min;
+        let rest_factor = if is_resting { RESTING_LOG_FACTOR } else { 1 };
+        let mut extension = LogExtension {
+            factor: spacing * rest_factor,
+            ..LogExtension::NONE
+        };
+
+        let has_large_txns = since.payload_bytes / since.txns.max(1) >= LARGE_TXN_BYTES;
+        if has_large_txns {
+            extension.payload_bytes_min = (LARGE_TXNS_LOG_FACTOR * facts.last_bytes)
+                .min(bytes_min.saturating_mul(PADDING_FACTOR))
+                .min(capacity_bytes);
+        }
+
+        let is_bounded = since.payload_bytes < GROWING_LOG_FACTOR * threshold_bytes * spacing;
+        if has_room && is_bounded {
+            extension.exempt_bytes = RECOVERY_FACTOR * facts.grown_bytes;
+        }
+        extension
     }
 
     pub(super) fn on_started(&mut self, now_ms: u64) {
