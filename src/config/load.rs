@@ -84,11 +84,12 @@ fn load_sources(
     options: &LoadOptions,
     is_for_data_only: bool,
 ) -> Result<LoadedSettings, ConfigError> {
-    let load_over = |profile: Option<(&'static str, &str)>| {
-        load_over_profile(profile, sources, options, is_for_data_only)
-    };
+    let load_over = |profile| load_over_profile(profile, sources, options, is_for_data_only);
     let given = sources.profile.as_deref();
-    let mut loaded = load_over(given.map(|name| ("--profile", name)))?;
+    let mut loaded = load_over(given.map(|name| ChosenProfile {
+        name,
+        named_by: "--profile",
+    }))?;
     let Some(named) = &mut loaded.config.tuning.profile else {
         return Ok(loaded);
     };
@@ -97,12 +98,22 @@ fn load_sources(
         return Ok(loaded);
     }
     // The other sources override the profile that they name, so they are read again.
-    load_over(Some(("tuning.profile", named)))
+    let profile = ChosenProfile {
+        name: named,
+        named_by: "tuning.profile",
+    };
+    load_over(Some(profile))
 }
 
-/// `profile` is the flag or setting that names a profile, and that name.
+struct ChosenProfile<'a> {
+    /// A built-in profile, or a file.
+    name: &'a str,
+    /// The flag or setting, for error messages.
+    named_by: &'static str,
+}
+
 fn load_over_profile(
-    profile: Option<(&'static str, &str)>,
+    profile: Option<ChosenProfile<'_>>,
     sources: &ConfigSources,
     options: &LoadOptions,
     is_for_data_only: bool,
@@ -125,8 +136,8 @@ fn load_over_profile(
     builder.strict = options.strict;
     builder.has_peers = options.has_peers;
     builder.is_for_data_only = is_for_data_only;
-    if let Some((named_by, name)) = profile {
-        apply_profile(named_by, name, &mut builder)?;
+    if let Some(profile) = profile {
+        apply_profile(profile, &mut builder)?;
         builder.explicit_keys.clear();
     }
     builder.membership_path = sources
@@ -187,10 +198,10 @@ fn load_over_profile(
 }
 
 fn apply_profile(
-    named_by: &'static str,
-    name: &str,
+    profile: ChosenProfile<'_>,
     builder: &mut ConfigBuilder,
 ) -> Result<(), ConfigError> {
+    let ChosenProfile { name, named_by } = profile;
     if let Some((_, text)) = PROFILES.iter().find(|(known, _)| *known == name) {
         return toml_file::apply(text, Path::new(&format!("profile {name}")), builder);
     }
