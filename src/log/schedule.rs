@@ -66,6 +66,9 @@ pub(super) struct SnapshotSchedule {
     limits: LogConfig,
     /// `limits`, with the thresholds that were drawn for the next snapshot.
     config: LogConfig,
+    /// The same draw from the lower half of the range. It applies while the log has no room for
+    /// another segment, which a threshold above the mean may need.
+    cramped_config: LogConfig,
     /// A random number that selects the thresholds.
     draw: u64,
     since: LogGrowth,
@@ -81,6 +84,7 @@ impl SnapshotSchedule {
         SnapshotSchedule {
             limits: config,
             config: drawn(config, draw),
+            cramped_config: drawn_below_mean(config, draw),
             draw,
             since,
             running: None,
@@ -104,11 +108,11 @@ impl SnapshotSchedule {
     /// Returns false only if [`SnapshotSchedule::is_due`] is false whatever the facts are.
     #[inline]
     pub(super) fn has_reached_minimum(&self) -> bool {
-        let bytes_min = self.config.snapshot_payload_bytes;
+        let lowest = &self.cramped_config;
         let since = &self.since;
         since.payload_bytes.max(since.frame_bytes / PADDING_FACTOR)
-            >= bytes_min.min(self.config.payload_bytes_max)
-            || since.txns >= self.config.snapshot_txns
+            >= lowest.snapshot_payload_bytes.min(lowest.payload_bytes_max)
+            || since.txns >= lowest.snapshot_txns
     }
 
     /// Returns whether the log has grown enough since the last snapshot started.
@@ -118,7 +122,12 @@ impl SnapshotSchedule {
             frame_bytes,
             txns,
         } = self.since;
-        let config = &self.config;
+        let may_add_segment = facts.may_grow && self.limits.slots_for_fallback > self.limits.slots;
+        let config = if may_add_segment {
+            &self.config
+        } else {
+            &self.cramped_config
+        };
         let last_bytes = facts.last_bytes;
         let bytes_min = config.snapshot_payload_bytes;
 
@@ -180,6 +189,7 @@ impl SnapshotSchedule {
             self.rested_at_ms = now_ms + REST_FACTOR * now_ms.saturating_sub(started_ms);
             self.draw = xxh3_64_with_seed(&self.draw.to_le_bytes(), 0);
             self.config = drawn(self.limits, self.draw);
+            self.cramped_config = drawn_below_mean(self.limits, self.draw);
         }
     }
 
@@ -204,6 +214,10 @@ fn drawn(limits: LogConfig, draw: u64) -> LogConfig {
         snapshot_txns: lowered(limits.snapshot_txns),
         ..limits
     }
+}
+
+fn drawn_below_mean(limits: LogConfig, draw: u64) -> LogConfig {
+    drawn(limits, draw.midpoint(u64::MAX))
 }
 
 #[cfg(test)]
@@ -273,6 +287,7 @@ mod tests {
     fn a_small_tree_draws_each_threshold_from_the_upper_half_of_its_limit() {
         let config = LogConfig {
             early_percent_max: 50,
+            slots_for_fallback: 999,
             ..LogConfig::default()
         };
         let small = SnapshotFacts {
@@ -298,6 +313,34 @@ mod tests {
                 (limit_mib * 9 / 10..=limit_mib).contains(&highest),
                 "{highest}"
             );
+        }
+    }
+
+    #[test]
+    fn without_room_for_more_segments_no_threshold_is_above_the_mean() {
+        let small = SnapshotFacts {
+            last_bytes: 1 << 20,
+            ..LARGE
+        };
+        let small_disk = (4, true);
+        let full_disk = (999, false);
+        for (slots_for_fallback, may_grow) in [small_disk, full_disk] {
+            let config = LogConfig {
+                early_percent_max: 50,
+                slots_for_fallback,
+                ..LogConfig::default()
+            };
+            let facts = SnapshotFacts { may_grow, ..small };
+            // The limits are 64 MiB and a million transactions, which take 31 MiB.
+            for (txn_bytes, expected_mib) in [(300, 33..=48), (32, 16..=23)] {
+                let threshold = |seed| {
+                    let mut schedule = SnapshotSchedule::new(config, LogGrowth::default(), seed);
+                    due_mib(&mut schedule, facts, txn_bytes, 0)
+                };
+                let mut thresholds: Vec<u64> = (0..200).map(threshold).collect();
+                thresholds.sort_unstable();
+                assert_eq!(thresholds[0]..=thresholds[199], expected_mib);
+            }
         }
     }
 
