@@ -214,5 +214,10 @@ fn apply_profile(
             known,
         });
     }
-    toml_file::apply(&read(path)?, path, builder)
+    toml_file::apply(&read(path)?, path, builder)?;
+    // No error, because the output of `--check` has this key and is a valid profile otherwise.
+    if builder.config.tuning.profile.take().is_some() {
+        builder.warn(format!("{name}: tuning.profile has no effect in a profile"));
+    }
+    Ok(())
 }

@@ -67,7 +67,7 @@ declare_settings! {
     tuning: TuningSection {
         /// Name or file of the profile, whose settings the configuration overrides. `--profile`
         /// takes precedence.
-        profile: Option<String> = None, NAME_OR_EMPTY;
+        profile: Option<String> = None, name_or_empty("a name or a path");
         /// Thread that applies writes to the tree. `shared` uses the sequencer's thread.
         /// `dedicated` uses a separate thread under load, so that the sequencer orders the next
         /// writes meanwhile. From 8 CPUs, `auto` chooses `dedicated` if a core remains beside the
@@ -548,7 +548,7 @@ declare_settings! {
         super_users: Vec<String> = Vec::new(), list("comma-separated names");
         /// Name that matches every SASL user in a `sasl` ACL entry.
         #[zoo = "letAnySaslUserDoX"]
-        every_user: Option<String> = None, NAME_OR_EMPTY;
+        every_user: Option<String> = None, name_or_empty("a name");
         /// Keep clients that fail SASL authentication connected, without a SASL identity. Has no
         /// effect if `auth.required` includes `sasl`.
         #[zoo = "allowSaslFailedClients"]

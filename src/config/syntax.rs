@@ -286,11 +286,13 @@ pub(crate) const NAME: Syntax<String> = Syntax::Text {
 };
 
 /// Like [`optional_name`], but printed as the empty text when it is unset.
-pub(crate) const NAME_OR_EMPTY: Syntax<Option<String>> = Syntax::Text {
-    allowed: "a name",
-    parse: |text| Some(nonempty(text)),
-    show: |name| Some(name.clone().unwrap_or_default()),
-};
+pub(crate) const fn name_or_empty(allowed: &'static str) -> Syntax<Option<String>> {
+    Syntax::Text {
+        allowed,
+        parse: |text| Some(nonempty(text)),
+        show: |name| Some(name.clone().unwrap_or_default()),
+    }
+}
 
 /// The subject of a certificate.
 pub(crate) const SUBJECT: Syntax<Option<String>> = Syntax::Text {

@@ -236,6 +236,20 @@ fn a_file_names_the_profile_that_it_overrides() {
 }
 
 #[test]
+fn a_profile_that_names_another_gets_a_warning() {
+    let dir = TempDir::new().unwrap();
+    let profile = write(&dir, "mine.toml", "tuning.profile = \"throughput\"\n");
+    let loaded = load_text("f.toml", &format!("tuning.profile = {profile:?}\n")).unwrap();
+
+    assert_eq!(loaded.config.tuning.snapshot_spacing, 1);
+    let warning = format!(
+        "{}: tuning.profile has no effect in a profile",
+        profile.display()
+    );
+    assert_eq!(loaded.warnings, [warning]);
+}
+
+#[test]
 fn the_output_of_check_round_trips() {
     let text = "dataDir=/a b\\\\\"c\nclientPort=1\nskipACL=yes\nDigestAuthenticationProvider.superDigest=super:hunter2\n";
     let config = zoo(text);
