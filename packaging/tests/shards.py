@@ -90,6 +90,16 @@ def mount_ram_disk(image: Path) -> None:
     shell(f"dd if={image} of=/dev/ram0 bs=1M conv=sparse status=none; mount /dev/ram0 {DATA}")
 
 
+@contextlib.contextmanager
+def stalled_disk() -> Iterator[None]:
+    # The lowest limit that the kernel accepts.
+    IO_LIMIT.write_text(f"{RAM_DISK} wbps=2")
+    try:
+        yield
+    finally:
+        IO_LIMIT.write_text(f"{RAM_DISK} wbps=max")
+
+
 class Server:
     """A running server, with sessions that observe and disturb it."""
 
@@ -142,20 +152,21 @@ class Server:
 
     def burst(self) -> None:
         record = wire.set_data_record("/burst", BURST_VALUE)
-        for writer in self.writers:
-            writer.send(wire.SET_DATA, record)
+        # A disk in memory could finish each write before the next has arrived, and no shard would have to wait for credit.
+        with stalled_disk():
+            for writer in self.writers:
+                writer.send(wire.SET_DATA, record)
+            time.sleep(PAUSE_S)
         for writer in self.writers:
             assert writer.receive_reply().err == wire.OK
 
     def stall_disk(self) -> None:
-        # The lowest limit that the kernel accepts.
-        IO_LIMIT.write_text(f"{RAM_DISK} wbps=2")
-        time.sleep(STALL_S / 2)
-        writes = self.writes()
-        time.sleep(STALL_S / 2)
-        assert self.writes() == writes, "the disk has not stalled"
+        with stalled_disk():
+            time.sleep(STALL_S / 2)
+            writes = self.writes()
+            time.sleep(STALL_S / 2)
+            assert self.writes() == writes, "the disk has not stalled"
 
-        IO_LIMIT.write_text(f"{RAM_DISK} wbps=max")
         # The kernel releases the writes at its next tick.
         wire.eventually(lambda: self.writes() > writes, every_s=0.002)
 
