@@ -194,6 +194,9 @@ impl World {
                 } else {
                     (300 + self.rng.below(2000) as u64) * slow
                 };
+                if slow > 1 {
+                    self.slow_task_end_us = self.slow_task_end_us.max(self.now_us + takes_us);
+                }
                 self.after(
                     takes_us,
                     SimEvent::TaskDone {

@@ -238,6 +238,8 @@ pub struct World {
     awaits_candidate: bool,
     /// Time until which servers are killed after installing a snapshot.
     interrupted_until_us: u64,
+    /// When the last task ends that has started on a slow disk. Healing does not shorten it.
+    slow_task_end_us: u64,
     /// Observers that have sent faulty messages. Their disconnects are not violations.
     faulty_peers: BTreeSet<u16>,
     slow_progress: slowness::SlowProgress,
@@ -295,6 +297,7 @@ impl World {
             usurper: None,
             awaits_candidate: false,
             interrupted_until_us: 0,
+            slow_task_end_us: 0,
             faulty_peers: BTreeSet::new(),
             slow_progress: Default::default(),
             majority_progress: crate::mistakes::has_one_mistake(&plan).then(Default::default),

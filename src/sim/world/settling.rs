@@ -18,8 +18,10 @@ impl World {
         let mut end_us = self.now_us + SETTLE_MS * 1000;
         let last_transfer_us =
             end_us + PROBATION_TIMEOUTS_MAX * self.plan.election_timeout_ms * 1000;
+        // A slow task is still a fault: it can outlast `syncLimit`, and so depose its leader.
+        let healed_us = self.now_us.max(self.slow_task_end_us);
         // Work delayed by a pause or a slow disk is done by then.
-        let mut next_look_us = self.now_us + 1_500_000;
+        let mut next_look_us = healed_us + 1_500_000;
         while let Some(Reverse((at_us, _, event))) = self.queue.pop_if_before(end_us) {
             self.now_us = at_us;
             self.report.events += 1;
