@@ -82,7 +82,9 @@ def test_sasl_with_kerberos(make_server, after_servers, monkeypatch, snapshot):
 
 
 @pytest.mark.slow
-def test_a_silent_kdc_does_not_outlast_the_timeout(server, snapshot, tmp_path):
+def test_a_silent_kdc_does_not_outlast_the_timeout(server, snapshot, monkeypatch, tmp_path):
+    # Long enough for the client to reach the KDC on a busy machine.
+    monkeypatch.setenv("CONSUMER_TIMEOUT_S", "15")
     with socket.socket(type=socket.SOCK_DGRAM) as silent:
         silent.bind(("127.0.0.1", 0))
         realm = f"{kdc.REALM} = {{\nkdc = 127.0.0.1:{silent.getsockname()[1]}\n}}"

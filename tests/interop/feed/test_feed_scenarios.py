@@ -51,7 +51,8 @@ def leader_beside(ensemble, frozen):
 
 
 @pytest.mark.time_limit(120 + 5 * KILLS)
-def test_kills_and_frozen_servers_lose_and_repeat_nothing(language, after_servers, tmp_path):
+def test_kills_and_frozen_servers_lose_and_repeat_nothing(language, after_servers, monkeypatch, tmp_path):
+    monkeypatch.setenv("CONSUMER_TIMEOUT_S", "3")
     ensemble, rng = servers.Ensemble(3, SETTINGS), random.Random(1)
     after_servers.callback(ensemble.remove)
     connect(ensemble.start().leader().port).create("/app")
@@ -111,5 +112,6 @@ def test_a_lost_position_is_an_error_and_stays_in_the_checkpoint(language, serve
 
 
 @pytest.mark.slow
-def test_no_server_is_an_error(language, tmp_path):
+def test_no_server_is_an_error(language, monkeypatch, tmp_path):
+    monkeypatch.setenv("CONSUMER_TIMEOUT_S", "3")
     assert printed(language, f"127.0.0.1:{servers.free_port()}", "/", tmp_path / "at")[0].startswith("Unreachable: ")

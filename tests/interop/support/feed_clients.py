@@ -2,8 +2,12 @@
 
 Its arguments are SERVERS PATH CHECKPOINT [PASSWORD], with the password of the `digest` user ann. It prints the path of each change, and
 ends after one that has `/last` in it. An error is printed as `CLASS: MESSAGE`.
+
+The timeout is 40 s, because it includes the loading of Java's classes for TLS or Kerberos, which takes seconds on a busy machine. A test
+that waits for the timeout shortens it with CONSUMER_TIMEOUT_S.
 """
 
+import os
 import sys
 from pathlib import Path
 
@@ -24,8 +28,9 @@ def consume(servers, path, checkpoint, password=None):
     sys.path.insert(0, str(CLIENTS / "python"))
     from falconer_feed import Feed, FeedError
 
+    timeout_s = int(os.environ.get("CONSUMER_TIMEOUT_S", "40"))
     try:
-        with Feed(servers, path, checkpoint=checkpoint, auth=password and ("ann", password), timeout=3) as feed:
+        with Feed(servers, path, checkpoint=checkpoint, auth=password and ("ann", password), timeout=timeout_s) as feed:
             for event in feed:
                 for change in event.changes:
                     print(change.path)

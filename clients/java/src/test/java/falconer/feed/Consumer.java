@@ -3,12 +3,13 @@ package falconer.feed;
 import java.nio.file.Path;
 import java.time.Duration;
 
-/** The consumer of tests/interop/feed/test_feed_scenarios.py, which describes its arguments and its output. */
+/** The consumer of the interop tests. support/feed_clients.py describes its arguments and its output. */
 final class Consumer {
     private Consumer() {}
 
     static void main(String[] arguments) throws InterruptedException {
-        var options = new FeedOptions(arguments[0], arguments[1]).checkpoint(Path.of(arguments[2])).timeout(Duration.ofSeconds(3));
+        var timeout = Duration.ofSeconds(Long.parseLong(System.getenv().getOrDefault("CONSUMER_TIMEOUT_S", "40")));
+        var options = new FeedOptions(arguments[0], arguments[1]).checkpoint(Path.of(arguments[2])).timeout(timeout);
         if (arguments.length > 3) {
             options.digest("ann", arguments[3]);
         }
