@@ -594,17 +594,23 @@ impl LogSpace {
             .or_else(|| self.slots.take_missing_obsolete(floor).map(recreate))
     }
 
-    /// Gives up an old snapshot before a needed segment or the next snapshot fails for lack of its
+    /// Returns the space that the next segment has yet to take, if the log needs it or has started
+    /// it. A started segment is completed even if a snapshot has freed others since.
+    fn pending_segment_bytes(&self) -> Option<u64> {
+        let refilling = self.slots.refilling();
+        let filled_bytes = refilling.map_or(self.prepared, |(_, offset)| offset);
+        let is_pending = filled_bytes > 0 || self.available() < READY_SLOTS;
+        is_pending.then(|| self.segment_bytes() - filled_bytes)
+    }
+
+    /// Gives up an old snapshot before a pending segment or the next snapshot fails for lack of its
     /// space.
     fn remove_oldest_snapshot(&mut self) -> Option<LogJob> {
-        let is_short = if self.available() < READY_SLOTS {
-            self.room.holds_snapshots
-                && !self.room.fits(
-                    self.segment_bytes() - self.prepared,
-                    self.next_snapshot_bytes(),
-                )
-        } else {
-            self.starves_snapshots()
+        let is_short = match self.pending_segment_bytes() {
+            Some(bytes) => {
+                self.room.holds_snapshots && !self.room.fits(bytes, self.next_snapshot_bytes())
+            }
+            None => self.starves_snapshots(),
         };
         // A snapshot is overdue if the current one is corrupt, and an older one then holds the
         // state.

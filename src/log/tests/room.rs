@@ -5,7 +5,9 @@ use crate::disk::{Disk, Errno};
 use crate::reader::{self, LogReadError};
 use crate::testing::disk::{DiskFault, SimDisk};
 use crate::testing::log_model::{self, CONFIG, SEGMENT_BYTES, batch_of};
-use crate::{DiskRoom, Journal, JournalEffect, LogConfig, recovery, release, segment, snapshot};
+use crate::{
+    DiskRoom, Journal, JournalEffect, LogConfig, LogJob, recovery, release, segment, snapshot,
+};
 use falconer_wire::batch::LogPosition;
 
 const GENEROUS: LogConfig = LogConfig {
@@ -21,6 +23,9 @@ struct SmallDisk {
     journal: Journal,
     ends: Vec<LogPosition>,
     refusals: u32,
+    /// Leaves the first step of the next segment in `held_job`, instead of running it.
+    holds_next_segment: bool,
+    held_job: Option<LogJob>,
 }
 
 impl SmallDisk {
@@ -33,6 +38,8 @@ impl SmallDisk {
             journal,
             ends,
             refusals: 0,
+            holds_next_segment: false,
+            held_job: None,
         }
     }
 
@@ -78,6 +85,11 @@ impl SmallDisk {
                     log_model::write(&self.disk, slot, offset, frame.bytes()).unwrap();
                     self.journal.on_written(op, Ok(()), now_ms, &mut effects);
                 }
+                JournalEffect::Background(
+                    job @ (LogJob::Create { .. } | LogJob::Refill { .. }),
+                ) if self.holds_next_segment => {
+                    self.held_job = Some(job);
+                }
                 JournalEffect::Background(job) => {
                     let result = job.run(&self.disk);
                     self.journal.set_disk_room(DiskRoom {
@@ -121,6 +133,31 @@ impl SmallDisk {
         }
     }
 
+    /// Starts another segment, and returns the job that follows if the disk then lacks
+    /// `missing_bytes` for the rest of that segment and a snapshot.
+    fn job_beside_started_segment(&mut self, missing_bytes: u64) -> LogJob {
+        self.holds_next_segment = true;
+        while self.held_job.is_none() {
+            self.write(1);
+        }
+        let first_step = self.held_job.take().unwrap();
+        let (LogJob::Create { part, .. } | LogJob::Refill { part, .. }) = &first_step else {
+            unreachable!("only a segment's job is held");
+        };
+        self.journal.set_disk_room(DiskRoom {
+            free_bytes: SEGMENT_BYTES - part.end + SNAPSHOT_BYTES - missing_bytes,
+            holds_snapshots: true,
+        });
+
+        let mut effects = Vec::new();
+        let result = first_step.run(&self.disk);
+        self.journal.background_done(result, 0, &mut effects);
+        let Some(JournalEffect::Background(next)) = effects.pop() else {
+            panic!("no job follows");
+        };
+        next
+    }
+
     fn restart(&mut self) {
         let found = recovery::open(&self.disk).unwrap();
         assert_eq!(found.tail, self.tail());
@@ -141,6 +178,26 @@ fn old_snapshots_make_way_before_a_new_one_fails() {
         let mut server = SmallDisk::new(segments_max);
         server.write(200);
         assert_eq!(server.refusals, 0, "{segments_max} segments");
+    }
+}
+
+#[test]
+fn an_old_snapshot_makes_way_for_the_rest_of_a_started_segment() {
+    for (is_refill, missing_bytes) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
+        let mut server = SmallDisk::new(99);
+        server.write(100);
+        if is_refill {
+            server.segments_max = 12;
+            server.write(100);
+            server.segments_max = 99;
+            server.write(20);
+        }
+        match server.job_beside_started_segment(missing_bytes) {
+            LogJob::RemoveSnapshot { .. } => assert_eq!(missing_bytes, 1),
+            LogJob::Create { .. } => assert_eq!((is_refill, missing_bytes), (false, 0)),
+            LogJob::Refill { .. } => assert_eq!((is_refill, missing_bytes), (true, 0)),
+            other => panic!("{other:?}"),
+        }
     }
 }
 
