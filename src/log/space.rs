@@ -594,12 +594,26 @@ impl LogSpace {
             .or_else(|| self.slots.take_missing_obsolete(floor).map(recreate))
     }
 
+    /// Returns whether the log does without a second spare slot, because the snapshot in progress
+    /// will free one and another segment would displace snapshots.
+    fn awaits_snapshot(&self) -> bool {
+        // Only a successful attempt clears this flag, which rejects writes.
+        if self.segment_refused {
+            return false;
+        }
+        // The log could use up the last spare slot during a larger snapshot, and would then wait.
+        let ends_soon =
+            self.schedule.is_running() && self.next_snapshot_bytes() <= self.segment_bytes();
+        ends_soon && self.has_available() && !self.may_grow()
+    }
+
     /// Returns the space that the next segment has yet to take, if the log needs it or has started
     /// it. A started segment is completed even if a snapshot has freed others since.
     fn pending_segment_bytes(&self) -> Option<u64> {
         let refilling = self.slots.refilling();
         let filled_bytes = refilling.map_or(self.prepared, |(_, offset)| offset);
-        let is_pending = filled_bytes > 0 || self.available() < READY_SLOTS;
+        let is_needed = self.available() < READY_SLOTS && !self.awaits_snapshot();
+        let is_pending = filled_bytes > 0 || is_needed;
         is_pending.then(|| self.segment_bytes() - filled_bytes)
     }
 
@@ -618,6 +632,7 @@ impl LogSpace {
             return None;
         }
         let zxid = self.snapshots.take_oldest()?;
+        tracing::info!(%zxid, "deleting an old snapshot early, because the disk is nearly full");
         Some(LogJob::RemoveSnapshot { zxid })
     }
 
@@ -652,7 +667,7 @@ impl LogSpace {
             && few_before(kept);
         let for_fallback = slots < self.config.slots_for_fallback && few_before(self.fallback());
         let is_needed = slots < self.config.slots
-            || few_before(self.floor())
+            || (few_before(self.floor()) && !self.awaits_snapshot())
             || self.prepared > 0
             || self.slots.refilling().is_some();
         let is_refused = self.segment_refused && now_ms < self.retry_at_ms;

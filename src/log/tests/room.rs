@@ -14,7 +14,7 @@ const GENEROUS: LogConfig = LogConfig {
     slots_for_peers: 60,
     ..CONFIG
 };
-/// Each snapshot counts as this large, whatever its file holds.
+/// By default each snapshot counts as this large, whatever its file holds.
 const SNAPSHOT_BYTES: u64 = 2 * SEGMENT_BYTES;
 
 struct SmallDisk {
@@ -23,6 +23,8 @@ struct SmallDisk {
     journal: Journal,
     ends: Vec<LogPosition>,
     refusals: u32,
+    snapshot_bytes: u64,
+    has_stopped_peer: bool,
     /// Leaves the first step of the next segment in `held_job`, instead of running it.
     holds_next_segment: bool,
     held_job: Option<LogJob>,
@@ -38,6 +40,8 @@ impl SmallDisk {
             journal,
             ends,
             refusals: 0,
+            snapshot_bytes: SNAPSHOT_BYTES,
+            has_stopped_peer: true,
             holds_next_segment: false,
             held_job: None,
         }
@@ -68,8 +72,9 @@ impl SmallDisk {
             .iter()
             .filter_map(|name| snapshot::zxid_of(name))
             .count() as u64;
-        (self.segments_max * SEGMENT_BYTES)
-            .saturating_sub(self.allocated_segments() * SEGMENT_BYTES + snapshots * SNAPSHOT_BYTES)
+        (self.segments_max * SEGMENT_BYTES).saturating_sub(
+            self.allocated_segments() * SEGMENT_BYTES + snapshots * self.snapshot_bytes,
+        )
     }
 
     /// Executes the effects, and measures the disk after each job.
@@ -103,23 +108,31 @@ impl SmallDisk {
         }
     }
 
+    /// Appends a batch, and returns the time.
+    fn append(&mut self) -> u64 {
+        let batch = batch_of(self.tail(), self.tail().zxid.next(), &[5000]);
+        let mut effects = Vec::new();
+        let now_ms = 1000 * self.ends.len() as u64;
+        self.journal.observe(self.snapshot_bytes, now_ms);
+        self.journal.set_disk_room(DiskRoom {
+            free_bytes: self.free_bytes(),
+            holds_snapshots: true,
+        });
+        self.journal
+            .retain(self.has_stopped_peer.then(|| self.ends[1].zxid));
+        self.ends.push(batch.position());
+        self.journal.append(batch, |_| None, &mut effects);
+        self.settle(effects, now_ms);
+        now_ms
+    }
+
+    /// Appends batches, and writes each snapshot that becomes due at once.
     fn write(&mut self, batches: u32) {
         for _ in 0..batches {
-            let batch = batch_of(self.tail(), self.tail().zxid.next(), &[5000]);
-            let mut effects = Vec::new();
-            let now_ms = 1000 * self.ends.len() as u64;
-            self.journal.observe(SNAPSHOT_BYTES, now_ms);
-            self.journal.set_disk_room(DiskRoom {
-                free_bytes: self.free_bytes(),
-                holds_snapshots: true,
-            });
-            self.journal.retain(Some(self.ends[1].zxid));
-            self.ends.push(batch.position());
-            self.journal.append(batch, |_| None, &mut effects);
-            self.settle(effects, now_ms);
+            let now_ms = self.append();
             if self.journal.wants_snapshot() {
                 self.journal.snapshot_started();
-                let fits = self.free_bytes() >= SNAPSHOT_BYTES;
+                let fits = self.free_bytes() >= self.snapshot_bytes;
                 let mut effects = Vec::new();
                 self.refusals += u32::from(!fits);
                 let written = if fits {
@@ -145,7 +158,7 @@ impl SmallDisk {
             unreachable!("only a segment's job is held");
         };
         self.journal.set_disk_room(DiskRoom {
-            free_bytes: SEGMENT_BYTES - part.end + SNAPSHOT_BYTES - missing_bytes,
+            free_bytes: SEGMENT_BYTES - part.end + self.snapshot_bytes - missing_bytes,
             holds_snapshots: true,
         });
 
@@ -198,6 +211,30 @@ fn an_old_snapshot_makes_way_for_the_rest_of_a_started_segment() {
             LogJob::Refill { .. } => assert_eq!((is_refill, missing_bytes), (true, 0)),
             other => panic!("{other:?}"),
         }
+    }
+}
+
+#[test]
+fn a_tight_disk_uses_its_last_spare_segment_during_a_small_snapshot() {
+    for (segments_max, snapshot_segments, spare_segments) in [(99, 1, 1), (7, 1, 0), (9, 2, 1)] {
+        let mut server = SmallDisk::new(segments_max);
+        server.snapshot_bytes = snapshot_segments * SEGMENT_BYTES;
+        server.has_stopped_peer = false;
+        server.write(100);
+        while !server.journal.wants_snapshot() {
+            server.append();
+        }
+        server.journal.snapshot_started();
+
+        server.holds_next_segment = true;
+        while server.held_job.is_none() {
+            server.append();
+        }
+        let segments = server.journal.reader_map().segments;
+        let floor = server.journal.superblock().snapshot_zxid();
+        let bases = segments.iter().map(|segment| segment.header.base.zxid);
+        let used_segments = 1 + bases.filter(|base| *base > floor).count() as u64;
+        assert_eq!(server.allocated_segments() - used_segments, spare_segments);
     }
 }
 
