@@ -607,24 +607,28 @@ impl LogSpace {
         ends_soon && self.has_available() && !self.may_grow()
     }
 
-    /// Returns the space that the next segment has yet to take, if the log needs it or has started
-    /// it. A started segment is completed even if a snapshot has freed others since.
-    fn pending_segment_bytes(&self) -> Option<u64> {
+    /// Returns whether the rest of the next segment fits beside the next snapshot.
+    fn next_segment_fits(&self) -> bool {
         let refilling = self.slots.refilling();
         let filled_bytes = refilling.map_or(self.prepared, |(_, offset)| offset);
-        let is_needed = self.available() < READY_SLOTS && !self.awaits_snapshot();
-        let is_pending = filled_bytes > 0 || is_needed;
-        is_pending.then(|| self.segment_bytes() - filled_bytes)
+        let rest_bytes = self.segment_bytes() - filled_bytes;
+        self.room.fits(rest_bytes, self.next_snapshot_bytes())
     }
 
-    /// Gives up an old snapshot before a pending segment or the next snapshot fails for lack of its
+    /// Returns whether a started segment is filled further although the log does not need it.
+    fn continues_segment(&self) -> bool {
+        let is_started = self.prepared > 0 || self.slots.refilling().is_some();
+        // Only a complete segment can be released for a snapshot.
+        is_started && (self.next_segment_fits() || self.starves_snapshots())
+    }
+
+    /// Gives up an old snapshot before a needed segment or the next snapshot fails for lack of its
     /// space.
     fn remove_oldest_snapshot(&mut self) -> Option<LogJob> {
-        let is_short = match self.pending_segment_bytes() {
-            Some(bytes) => {
-                self.room.holds_snapshots && !self.room.fits(bytes, self.next_snapshot_bytes())
-            }
-            None => self.starves_snapshots(),
+        let is_short = if self.available() < READY_SLOTS && !self.awaits_snapshot() {
+            self.room.holds_snapshots && !self.next_segment_fits()
+        } else {
+            self.starves_snapshots()
         };
         // A snapshot is overdue if the current one is corrupt, and an older one then holds the
         // state.
@@ -668,8 +672,7 @@ impl LogSpace {
         let for_fallback = slots < self.config.slots_for_fallback && few_before(self.fallback());
         let is_needed = slots < self.config.slots
             || (few_before(self.floor()) && !self.awaits_snapshot())
-            || self.prepared > 0
-            || self.slots.refilling().is_some();
+            || self.continues_segment();
         let is_refused = self.segment_refused && now_ms < self.retry_at_ms;
         !is_refused && (is_needed || ((for_peers || for_fallback) && self.may_grow()))
     }

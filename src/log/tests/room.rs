@@ -148,7 +148,7 @@ impl SmallDisk {
 
     /// Starts another segment, and returns the job that follows if the disk then lacks
     /// `missing_bytes` for the rest of that segment and a snapshot.
-    fn job_beside_started_segment(&mut self, missing_bytes: u64) -> LogJob {
+    fn job_beside_started_segment(&mut self, missing_bytes: u64) -> Option<LogJob> {
         self.holds_next_segment = true;
         while self.held_job.is_none() {
             self.write(1);
@@ -165,10 +165,10 @@ impl SmallDisk {
         let mut effects = Vec::new();
         let result = first_step.run(&self.disk);
         self.journal.background_done(result, 0, &mut effects);
-        let Some(JournalEffect::Background(next)) = effects.pop() else {
-            panic!("no job follows");
-        };
-        next
+        effects.into_iter().find_map(|effect| match effect {
+            JournalEffect::Background(next) => Some(next),
+            _ => None,
+        })
     }
 
     fn restart(&mut self) {
@@ -195,7 +195,7 @@ fn old_snapshots_make_way_before_a_new_one_fails() {
 }
 
 #[test]
-fn an_old_snapshot_makes_way_for_the_rest_of_a_started_segment() {
+fn a_started_segment_that_the_log_does_not_need_leaves_room_for_a_snapshot() {
     for (is_refill, missing_bytes) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
         let mut server = SmallDisk::new(99);
         server.write(100);
@@ -206,12 +206,20 @@ fn an_old_snapshot_makes_way_for_the_rest_of_a_started_segment() {
             server.write(20);
         }
         match server.job_beside_started_segment(missing_bytes) {
-            LogJob::RemoveSnapshot { .. } => assert_eq!(missing_bytes, 1),
-            LogJob::Create { .. } => assert_eq!((is_refill, missing_bytes), (false, 0)),
-            LogJob::Refill { .. } => assert_eq!((is_refill, missing_bytes), (true, 0)),
+            None => assert_eq!(missing_bytes, 1),
+            Some(LogJob::Create { .. }) => assert_eq!((is_refill, missing_bytes), (false, 0)),
+            Some(LogJob::Refill { .. }) => assert_eq!((is_refill, missing_bytes), (true, 0)),
             other => panic!("{other:?}"),
         }
     }
+}
+
+#[test]
+fn a_started_segment_does_not_stay_in_the_way_of_a_snapshot() {
+    let mut server = SmallDisk::new(99);
+    server.write(100);
+    let next = server.job_beside_started_segment(SEGMENT_BYTES);
+    assert!(matches!(next, Some(LogJob::Release { .. })), "{next:?}");
 }
 
 #[test]
