@@ -231,7 +231,12 @@ def test_a_running_mirror_protects_a_node_before_it_copies_the_secret(source, ta
     root = new_root(source, target)
     for number in range(5):
         source.admin.create(f"{root}/{number}", b"public")
-    with LockstepProxy(target.server.port, lambda *_: target.check(root)) as proxy:
+
+    def check_after_write(opcode, request):
+        if opcode not in READS:
+            target.check(root)
+
+    with LockstepProxy(target.server.port, check_after_write) as proxy:
         words = mirror_words(source, root, proxy.hosts + root, "--auth", "digest:ann:secret")
         with subprocess.Popen([servers.BINARY, *words], stdout=subprocess.PIPE) as mirror:
             try:
