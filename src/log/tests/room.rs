@@ -223,6 +223,29 @@ fn a_started_segment_does_not_stay_in_the_way_of_a_snapshot() {
 }
 
 #[test]
+fn a_paused_segment_continues_once_it_keeps_a_snapshot_from_fitting() {
+    let mut server = SmallDisk::new(99);
+    server.write(100);
+    assert_eq!(server.job_beside_started_segment(1), None);
+
+    // Nothing that the log releases or removes makes enough room.
+    server.segments_max = 0;
+    server.journal.set_disk_room(DiskRoom {
+        free_bytes: 0,
+        holds_snapshots: true,
+    });
+    let mut effects = Vec::new();
+    server.journal.tick(0, &mut effects);
+    server.settle(effects, 0);
+
+    let next = server.held_job;
+    assert!(
+        matches!(&next, Some(LogJob::Create { part, .. }) if part.start > 0),
+        "{next:?}"
+    );
+}
+
+#[test]
 fn a_tight_disk_uses_its_last_spare_segment_during_a_small_snapshot() {
     for (segments_max, snapshot_segments, spare_segments) in [(99, 1, 1), (7, 1, 0), (9, 2, 1)] {
         let mut server = SmallDisk::new(segments_max);
