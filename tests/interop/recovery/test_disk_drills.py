@@ -1,6 +1,5 @@
 """Varies the procedures of repair-a-corrupt-server.md. See `drills`."""
 
-import os
 import signal
 
 import bit_flips
@@ -117,15 +116,11 @@ def tie(make_scrubbed_ensemble):
     """Returns an ensemble, and its corrupt, its healthy and its stopped server. The corrupt one passes its scrub."""
     profile = "[replication]\nelection_timeout_ms = 6000\nleaderless_ms = 24000\n"
     ensemble = make_scrubbed_ensemble(3, bit_flips.RARELY_MS, profile=profile)
-    corrupt = ensemble.leader()
-    healthy, stopped = bit_flips.followers(ensemble)
+    healthy = ensemble.leader()
+    corrupt, stopped = bit_flips.followers(ensemble)
     stopped.terminate()
-    with bit_flips.connected(corrupt) as client:
-        healthy.child.send_signal(signal.SIGSTOP)
-        os.waitpid(healthy.pid, os.WUNTRACED)
-        written = client.set_async(bit_flips.PATH, VALUE)
-        wire.eventually(lambda: VALUE in bit_flips.first_log_bytes(corrupt))
-        assert bit_flips.flip_copies(corrupt, VALUE, 0)
+    with bit_flips.connected(healthy) as client:
+        written = bit_flips.flip_uncommitted(healthy, corrupt, client, VALUE)
         healthy.child.send_signal(signal.SIGCONT)
         written.get(30)
     assert "Start any stopped voters" in wait_for_status(corrupt, "has different data than server")

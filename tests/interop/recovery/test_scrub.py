@@ -5,7 +5,6 @@ acknowledged write may be lost.
 import os
 import re
 import shutil
-import signal
 import subprocess
 import threading
 from contextlib import contextmanager
@@ -24,14 +23,14 @@ from bit_flips import (
     VALUE,
     connected,
     create_victim,
-    first_log_bytes,
     flip,
-    flip_copies,
+    flip_uncommitted,
     followers,
     metric,
     read,
     run_old_release,
     scrub_every,
+    suspend,
     wait_for_repair,
 )
 from kazoo.exceptions import KazooException
@@ -43,11 +42,6 @@ def upgrade(server):
     server.terminate()
     del server.falconer_command
     return server.spawn()
-
-
-def suspend(server):
-    server.child.send_signal(signal.SIGSTOP)
-    os.waitpid(server.pid, os.WUNTRACED)
 
 
 def write_a_snapshot(server):
@@ -117,18 +111,12 @@ def test_a_corrupt_replica_quarantines_its_files_and_resynchronises(make_ensembl
 
 
 def test_a_leader_whose_wrong_data_matches_its_digest_is_outvoted(make_ensemble):
-    # A leader applies its own writes at once. So a follower holds the write without applying it, and then inherits the leadership.
+    # A follower holds the write without applying it, and then inherits the leadership.
     ensemble = make_ensemble(3, RARELY_MS, profile="[replication]\nelection_timeout_ms = 12000\nleaderless_ms = 24000\n")
     first, (leader, other), value = ensemble.leader(), followers(ensemble), b"a value that changes before it is applied"
     with connected(first) as client:
-        suspend(leader)
         suspend(other)
-        client.set_async(PATH, value)
-        wire.eventually(lambda: value in first_log_bytes(first))
-        suspend(first)
-        leader.child.send_signal(signal.SIGCONT)
-        wire.eventually(lambda: value in first_log_bytes(leader))
-        assert flip_copies(leader, value, 0)
+        flip_uncommitted(first, leader, client, value)
         other.kill()
         first.kill()
 

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import signal
 from contextlib import contextmanager, suppress
 from mmap import PAGESIZE
 from pathlib import Path
@@ -123,3 +124,23 @@ def followers(ensemble):
 def first_log_bytes(server):
     with (server.data_dir / "log.0000").open("rb") as log:
         return log.read(1 << 20)
+
+
+def suspend(server):
+    server.child.send_signal(signal.SIGSTOP)
+    os.waitpid(server.pid, os.WUNTRACED)
+
+
+def flip_uncommitted(leader, follower, client, value):
+    """Sets PATH through the leader, and changes `value` on the follower before it applies the write. The third server must not respond.
+
+    The leader stays suspended. It applies its own writes at once, so only a follower's copy can change that early.
+    """
+    suspend(follower)
+    written = client.set_async(PATH, value)
+    wire.eventually(lambda: value in first_log_bytes(leader))
+    suspend(leader)
+    follower.child.send_signal(signal.SIGCONT)
+    wire.eventually(lambda: value in first_log_bytes(follower))
+    assert flip_copies(follower, value, 0)
+    return written
