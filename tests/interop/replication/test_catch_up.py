@@ -120,7 +120,9 @@ def test_a_follower_deletes_its_old_snapshots_for_that_of_the_leader(stack, writ
     leave_free(short.data_dir, 660_000_000 // 32 + 6_500_000)
     ensemble.wait_until_serving(short.spawn())
     assert 1 <= short.log().count("fetching the leader's snapshot") <= 2
-    assert not old & snapshots_of_5_mb(short)
+    assert old & snapshots_of_5_mb(short) <= {max(old)}
+    # The newest one holds the state until the leader's is installed, and the server does not wait for its removal.
+    wire.eventually(lambda: not old & snapshots_of_5_mb(short))
 
 
 @pytest.mark.needs("root")
